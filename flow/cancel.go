@@ -1,8 +1,10 @@
 package flow
 
 import (
+	"cmp"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
@@ -10,6 +12,19 @@ import (
 // cancelled. Otherwise the workflow function would return before it replays that step, and would never undo the step's effect.
 func (c *Context) mustCancel(r *run, name string) bool {
 	return r.Cancel && !c.sawCancel && !c.activation.dryRuns.precedesCheckpoint(c, name)
+}
+
+// receiveCancel records that the named call returns ErrCancelled. No later call of the branch does, because that could skip a refund.
+func (c *Context) receiveCancel(name string) {
+	a := c.activation
+	c.sawCancel = true
+	a.locked(func() { a.calls.cancelReceiver = cmp.Or(a.calls.cancelReceiver, name) })
+}
+
+func (a *activation) applyCancelReceiptLocked(r *run) {
+	if call := a.calls.cancelReceiver; call != "" {
+		r.CancelReceipt = runformat.CancelReceipt{ValidIn: r.Generation, Call: call}
+	}
 }
 
 // cancelStep commits the decision to cancel a step, and then inserts its checkpoint. Unlike the insert, the commit fails if the lease is

@@ -255,7 +255,7 @@ func (c *Context) deliverCheckpointError(cp *checkpoint, step string) error {
 	case runlog.KindTimeout:
 		return ErrTimeout
 	case runlog.KindCancelled:
-		c.sawCancel = true
+		c.receiveCancel(cp.Name)
 		return ErrCancelled
 	}
 	return nil

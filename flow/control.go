@@ -16,6 +16,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so
 // that the function can undo its effects; see also StepOptions.IgnoreCancel. An executing run notices the request within
 // about a second. If the function makes no call after that, the run finishes normally. A second Cancel changes nothing.
+// If the function ignores ErrCancelled, the run continues, and ContinueAsNew ends the cancellation with a warning. Use Terminate then.
 //
 // A running step is interrupted only if it is StepOptions.Interruptible. A step that a crashed process may have begun is attempted
 // again first. With StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function,

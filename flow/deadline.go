@@ -30,7 +30,7 @@ func (r *run) isPastDeadline(now time.Time) bool {
 	return !deadline.IsZero() && !now.Before(deadline)
 }
 
-// clearCancellation clears the cancellation of a run that starts over. It removes an expired deadline, which would cancel the run again.
+// clearCancellation clears the cancellation of a run that continues. It removes an expired deadline, which would cancel the run again.
 func (r *run) clearCancellation() {
 	if r.TimedOut {
 		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}

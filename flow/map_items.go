@@ -229,6 +229,6 @@ func (p *mapCall) joinItems() error {
 	if !p.Cancelled || p.caller.sawCancel && err != nil {
 		return err
 	}
-	p.caller.sawCancel = true
+	p.caller.receiveCancel(p.name)
 	return errors.Join(err, ErrCancelled)
 }

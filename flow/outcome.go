@@ -2,6 +2,7 @@ package flow
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -92,12 +93,15 @@ func (a *activation) commitOutcome(o outcome) error {
 	defer a.view.mu.Unlock()
 	for droppedCalls := false; ; {
 		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
-		a.applyOutcome(&r, &ch, o, bug)
-		err := a.commitShrinkingIfTooLarge(ctx, &r, ch)
+		finished, err := a.applyOutcome(ctx, &r, &ch, o, bug)
+		if err != nil {
+			return err
+		}
+		err = a.commitShrinkingIfTooLarge(ctx, &r, ch)
 		a.nudgeLimitsIfChanged(r.ID, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
-			a.afterCommit(&r)
+			a.afterCommit(&r, finished, o)
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done:
 			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
@@ -117,15 +121,33 @@ func (a *activation) commitOutcome(o outcome) error {
 	}
 }
 
-// applyOutcome writes the activation's progress into r, and then restarts, finishes, reactivates or suspends r, depending on o and bug.
-func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug *bugError) {
+// applyOutcome writes the activation's progress into r, and then finishes, continues, reactivates or suspends r, depending on o and bug.
+// finished is nil unless the run has ended. It differs from r if the run starts over.
+func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Changes, o outcome, bug *bugError) (finished *run, _ error) {
+	isDue, isClean := a.applyFinalProgress(r, o, bug)
+	switch {
+	case bug == nil && o.returned && o.status != "":
+		return a.finishOrStartOver(ctx, r, ch, o)
+	case bug == nil && o.returned:
+		a.continueAsNew(r, ch, o)
+	case isDue:
+		r.activate(ch)
+	default:
+		a.locked(func() { r.suspend(ch, a.children.pendingCallsLocked(), a.now()) })
+	}
+	r.setCleanVersion(isClean)
+	r.recordNoWaitingStepBegan(0)
+	return nil, nil
+}
+
+// applyFinalProgress writes the state of all parts into r. isDue reports whether the run needs another activation at once.
+func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue, isClean bool) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgressLocked(r)
 	a.stream.ApplyTo(&r.Stream)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isAdmittedStepTicket)
-	isClean := a.clean.endsCleanLocked(a.failure != nil)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
 	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
@@ -135,35 +157,24 @@ func (a *activation) applyOutcome(r *run, ch *mongostore.Changes, o outcome, bug
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
 		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
-	switch {
-	case bug == nil && o.returned && o.status == "":
-		if o.sawCancel {
-			r.clearCancellation()
-		}
-		signalsBefore := r.SignalsBefore // continueAsNew resets this field, which needsRestartForSignals still needs if no signal was read
-		if a.continueAsNew(r, ch, o.value); !a.history.HasConsumedAny() {
-			r.SignalsBefore = signalsBefore
-		}
-	case bug == nil && o.returned && o.status != runformat.Failed && a.needsRestartForSignals(r):
-		r.Deadline, r.TimedOut = time.Time{}, false // the restarted run gets its whole timeout again
-		r.startDeadline(a.now())
-		r.clearCancellation()
-		a.continueAsNew(r, ch, r.Input)
-		r.recordLastSignalAtRestart()
-	case bug == nil && o.returned:
-		a.applyFinalStatus(r, ch, o)
-	case wasInterrupted, bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r)):
-		r.activate(ch)
-	default:
-		r.suspend(ch, a.children.pendingCallsLocked(), a.now())
-	}
-	r.setCleanVersion(isClean)
-	r.recordNoWaitingStepBegan(0)
+	isDue = wasInterrupted || bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r))
+	return isDue, a.clean.endsCleanLocked(a.failure != nil)
 }
 
-func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, input payload) {
-	r.GenerationState = a.newGeneration(input)
-	r.Calls, r.InheritedCancel = a.calls.nextGenerationCalls, r.Cancel
+func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
+	next := a.newGeneration(o.value)
+	if r.keepFirstArguments(next.Generation); o.sawCancel {
+		r.clearCancellation()
+	}
+	if receipt := &r.CancelReceipt; receipt.ValidIn == r.Generation && (o.sawCancel || receipt.Ended) {
+		receipt.ValidIn, receipt.Ended = next.Generation, true
+	}
+	if !a.history.HasConsumedAny() { // see signalsOfNextRun
+		next.SignalsBefore = r.SignalsBefore
+	}
+	a.locked(func() { next.Calls = a.calls.nextGenerationCalls })
+	next.InheritedCancel = r.Cancel
+	r.GenerationState = next
 	r.Restarts++
 	r.activate(ch)
 }
@@ -186,6 +197,9 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	if r.ChildrenAbandoned {
 		o.failedCalls = nil
 	}
+	if o.status == runformat.Done { // the run cannot be resumed, and its result may need the space
+		r.FirstInput = payload{}
+	}
 	r.Result = o.value
 	r.finish(ch, o.status, o.message)
 	r.setFailedCalls(o.failedCalls)
@@ -200,18 +214,28 @@ func (a *activation) blockedState(bug *bugError) callState {
 	return callState{Since: since, Until: until, Attempts: before.Attempts + 1, Error: toStorableText(bug.message), Pending: true}
 }
 
-func (a *activation) afterCommit(r *run) {
-	switch {
-	case runformat.IsFinished(r.Status):
-		a.warnOfUnreadSignals(r, r.Signals)
-		if unreached := a.position.unreachedCount(); unreached > 0 && r.Cancel && r.Status != runformat.Done {
+func (a *activation) afterCommit(r, finished *run, o outcome) {
+	if finished != nil {
+		a.warnOfUnreadSignals(finished, finished.Signals)
+		if unreached := a.position.unreachedCount(); unreached > 0 && finished.Cancel && finished.Status != runformat.Done {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}
+	}
+	switch {
+	case finished == r:
 		a.announceFinishedRun(a.queue, r)
+	case finished != nil: // callers of Result keep waiting, because the sender of the signal expects the new run's result
+		a.callOnFinish(a.queue, finished)
+		a.warnIfReplacedRunFailed(finished.Header)
+		a.cleanUpAfterRerun(a.ctx, r, a.generationID())
 	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
 	default:
+		if o.sawCancel {
+			a.cfg.Logger.Warn("flow: ContinueAsNew has ended a cancellation; to stop the run, return ErrCancelled or use Terminate",
+				"run", r.ID, "workflow", r.DefinitionID, "call", r.CancelReceipt.Call)
+		}
 		if err := a.orphanCleaner.Delete(a.ctx, a.generationID()); err != nil {
 			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
 		}

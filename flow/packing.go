@@ -33,9 +33,9 @@ func unpackPayload(p payload) payload {
 	return p
 }
 
-// packPayloads switches the input and the result from an escaped JSON string to base64, where that saves space.
+// packPayloads switches the inputs and the result from an escaped JSON string to base64, where that saves space.
 func (r *run) packPayloads() (changed bool) {
-	for _, p := range []*payload{&r.Input, &r.Result} {
+	for _, p := range []*payload{&r.Input, &r.FirstInput, &r.Result} {
 		if isSmallerWhenPacked(*p) {
 			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
 		}
@@ -69,7 +69,8 @@ const (
 // packIfNearlyFull shrinks r with packPayloads if r is close to the document size limit. Use it before a commit that may be part of a
 // caller's transaction. ErrTooLarge would abort that transaction, so it would be too late to shrink r after the error.
 func (r *run) packIfNearlyFull() {
-	if len(r.Input.JSON) < minInputBytesForPacking || !isSmallerWhenPacked(r.Input) {
+	if len(r.Input.JSON)+len(r.FirstInput.JSON) < minInputBytesForPacking ||
+		!isSmallerWhenPacked(r.Input) && !isSmallerWhenPacked(r.FirstInput) {
 		return
 	}
 	var snapshot bytes.Buffer

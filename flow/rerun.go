@@ -15,10 +15,12 @@ import (
 // a finished run as StartOptions.Rerun does. Otherwise it ignores in and opts. key deduplicates both the start and the signal.
 // SignalWithStart joins an open transaction in ctx.
 //
-// The signal is not lost if the run is about to finish. If the function returns while such a signal is unread, the run starts over
-// with the same input and a new deadline, and the function's result is dropped. The run starts over a further time only if the function has
-// read a signal, or another signal has arrived. If the run fails, or times out before it has read any signal, the unread signals pass to
-// the next run with this ID. Signals that were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or
+// The signal is not lost if the run is about to finish. If the function returns or fails while such a signal is unread, the run starts
+// over: one commit finishes it and reruns it with the input and the options with which it began, before any ContinueAsNew. The new run
+// gets that signal and all later ones. Options.OnFinish reports the old run, but Handle.Result waits for the new one.
+//
+// A run that has read no signal does not start over for one that it had from its start. If that run fails or times out, the signal passes
+// to the next run with this ID. Signals that were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or
 // Engine.Terminate, the signals that were sent earlier start nothing.
 //
 // Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
@@ -44,10 +46,10 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	e, r := w.engine, new(run)
 	var replaced generationID
 	var dropped []signal
-	var failure string
+	var replacedHeader mongostore.Header
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
-		replaced, dropped, failure = generationID{}, nil, ""
+		replaced, replacedHeader, dropped = generationID{}, mongostore.Header{}, nil
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
 		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
@@ -55,9 +57,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		case r.ParentID != "":
 			return invalid("id", "must not belong to a child")
 		case starts:
-			if replaced = r.generationID(); r.Status == runformat.Failed {
-				failure = r.Outcome
-			}
+			replaced, replacedHeader = r.generationID(), r.Header
 			err = e.replaceRun(ctx, r, ch, fresh)
 		case s == nil:
 			return errUnchanged
@@ -81,13 +81,18 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	case r.DefinitionID != fresh.DefinitionID:
 		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
 	}
-	if e.warnOfDroppedSignals(r.ID, dropped); failure != "" {
-		e.cfg.Logger.Warn("flow: a new run has replaced a failed one", "run", r.ID, "error", failure)
-	}
+	e.warnOfDroppedSignals(r.ID, dropped)
+	e.warnIfReplacedRunFailed(replacedHeader)
 	e.cleanUpAfterRerun(ctx, r, replaced)
 	h := w.Handle(r.ID)
 	h.minVersion = r.Version
 	return h, nil
+}
+
+func (e *Engine) warnIfReplacedRunFailed(replaced mongostore.Header) {
+	if replaced.Status == runformat.Failed {
+		e.cfg.Logger.Warn("flow: a new run has replaced a failed one", "run", replaced.ID, "error", replaced.Outcome)
+	}
 }
 
 // replaceRun overwrites r, which is finished or not stored yet, with fresh. It keeps r's stream and unread signals from SignalWithStart.
@@ -151,17 +156,9 @@ func (r *run) clearSignalStartFlags() {
 	}
 }
 
-// recordLastSignalAtRestart saves the last signal's number as a generation begins, so that needsRestartForSignals can recognize newer ones.
+// recordLastSignalAtRestart saves the last signal's number as a generation begins, so that signalsOfNextRun can recognize newer ones.
 func (r *run) recordLastSignalAtRestart() {
 	if slices.ContainsFunc(r.Signals, isDecodableStartSignal) {
 		r.SignalsBefore = r.LastSignal
 	}
-}
-
-// needsRestartForSignals reports whether the function has returned with a signal from SignalWithStart unread. If the function had that
-// signal from its start and has read no signal at all, it reports false, because the run would otherwise restart forever.
-func (a *activation) needsRestartForSignals(r *run) bool {
-	return slices.ContainsFunc(r.Signals, func(s signal) bool {
-		return r.needsRestartFor(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny())
-	})
 }

@@ -55,6 +55,7 @@ func (e *Engine) validateStartOptions(field string, o StartOptions) error {
 // applyOptions copies o into a run that is not stored yet.
 func (r *run) applyOptions(o StartOptions) {
 	r.Labels, r.Ticket, r.Timeout = maps.Clone(o.Labels), runformat.Ticket(o.Ticket), o.Timeout
+	r.FirstOptions = runformat.FirstOptions{ValidIn: r.Generation, Labels: r.Labels, Timeout: r.Timeout}
 	if !o.At.IsZero() {
 		r.StartAt = roundUpForTimer(o.At)
 	}

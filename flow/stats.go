@@ -95,12 +95,16 @@ type FinishedRun struct {
 	Duration time.Duration
 }
 
-// announceFinishedRun calls Options.OnFinish, and notifies the local calls of Result and Stream, after this engine has finished r.
-func (e *Engine) announceFinishedRun(q *queue, r *run) {
+func (e *Engine) callOnFinish(q *queue, r *run) {
 	if e.opts.OnFinish != nil && !runformat.IsSchedule(r.ID, r.DefinitionID) {
 		ended := FinishedRun{Queue: q.name, RunID: r.ID, Workflow: r.DefinitionID, Status: r.Status, Duration: max(e.now().Sub(r.startedAt()), 0)}
 		_ = runner.CallHandler(e.log, r.ID+": Options.OnFinish", func() error { e.opts.OnFinish(ended); return nil })
 	}
+}
+
+// announceFinishedRun calls Options.OnFinish, and notifies the local calls of Result and Stream, after this engine has finished r.
+func (e *Engine) announceFinishedRun(q *queue, r *run) {
+	e.callOnFinish(q, r)
 	if q == e.queue {
 		e.hasUntalliedRuns.Store(true)
 		e.resultWaiters.notify(r)

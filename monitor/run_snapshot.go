@@ -32,6 +32,7 @@ func expandRunValues(snapshot []byte) []byte {
 		return snapshot
 	}
 	expandRunValue(fields, "input")
+	expandRunValue(fields, "first_input")
 	expandRunValue(fields, "result")
 	var signals []map[string]json.RawMessage
 	if json.Unmarshal(fields["signals"], &signals) == nil {

@@ -65,6 +65,17 @@ type State struct {
 	Deadline         time.Time         `json:"deadline,omitzero"`          // zero until the run may begin
 	TimedOut         bool              `json:"timed_out,omitempty"`        // a deadline has set Cancel
 	HasOldTickets    bool              `json:"has_old_tickets,omitempty"`  // Tickets belong to the run that this one has replaced
+	FirstOptions     FirstOptions      `json:"first_options,omitzero"`     // see firstArguments
+	FirstInput       Payload           `json:"first_input,omitzero"`       // zero until ContinueAsNew; valid only if FirstOptions is
+	CancelReceipt    CancelReceipt     `json:"cancel_receipt,omitzero"`
+}
+
+// FirstOptions holds the original values of the StartOptions that can change during a run.
+type FirstOptions struct {
+	// ValidIn is a generation. If the run has another, an earlier release has continued or replaced it, and has left this value behind.
+	ValidIn bson.ObjectID     `json:"valid_in"`
+	Labels  map[string]string `json:"labels,omitempty"`
+	Timeout time.Duration     `json:"timeout,omitempty"`
 }
 
 // GenerationState is the part of a run that ContinueAsNew replaces.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -164,4 +166,37 @@ func TestContinueAsNewOfOneBranchDoesNotSwallowTheCancelOfAnother(t *testing.T) 
 		f.drain(e)
 		f.requireStatus(e, "r", "CANCELLED")
 	})
+}
+
+func TestContinueAsNewWarnsWhenItEndsACancellation(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	for call, swallow := range map[string]func(*flow.Context){
+		"step remind": func(c *flow.Context) { _ = new(stepJournal).do(c, "remind") },
+		"map remind": func(c *flow.Context) {
+			_, _ = flow.Map(c, "remind", []int{1, 2, 3}, 1, func(c *flow.Context, i, _ int) (int, error) {
+				return 0, flow.Do(c, fmt.Sprint(i), func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
+			})
+		},
+	} {
+		t.Run(call, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				var log mongotest.LogBuffer
+				e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))}, flow.Options{})
+				run := start(f, flow.Register(e, "w", func(c *flow.Context, month int) (int, error) {
+					swallow(c)
+					if err := flow.Sleep(c, "month", time.Hour); err != nil || month == 3 {
+						return month, err
+					}
+					return 0, flow.ContinueAsNew(month + 1)
+				}), "r", 0)
+				require.NoError(t, e.Cancel(f.ctx(), "r"))
+
+				f.clock.RunUntilIdle(t, e)
+
+				require.Equal(t, 3, result(f, run), "the cancellation is not delivered twice")
+				require.Regexp(t, `WARN.*ContinueAsNew has ended a cancellation.*Terminate.*run=r.*call="`+call, log.String())
+				require.Equal(t, 1, strings.Count(log.String(), "has ended a cancellation"))
+			})
+		})
+	}
 }

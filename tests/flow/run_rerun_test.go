@@ -167,7 +167,7 @@ func TestFunctionThatNeverReadsTheSignalDoesNotLoop(t *testing.T) {
 
 		f.requireStatus(e, "r", "DONE")
 		require.Len(t, steps.all(), 3)
-		require.Equal(t, 2, f.describe(e, "r").UnreadSignals)
+		require.Equal(t, 1, f.describe(e, "r").UnreadSignals, "b has ended with its run, as a did")
 	})
 }
 
@@ -201,7 +201,7 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 				f.drain(e)
 				require.NoError(t, test.stop(f, e))
 				f.clock.RunUntilIdle(t, e)
-				require.Empty(t, handled.all())
+				require.ElementsMatch(t, test.want[:len(test.want)-1], handled.all(), "only the failed run starts over")
 
 				signalWithStart(f, w, "b")
 				f.clock.RunUntilIdle(t, e)
@@ -413,7 +413,7 @@ func TestChildIDChangesEachTimeThatTheRunStartsOver(t *testing.T) {
 			f.drain(e)
 		}
 
-		require.Equal(t, []string{"r/send", "r/send~1", "r/send~2", "r/send~3", "r/send~4"}, children.all())
+		require.Equal(t, []string{"r/send", "r/send~1", "r/send~2", "r/send~3", "r/send~4", "r/send~5"}, children.all())
 	})
 }
 

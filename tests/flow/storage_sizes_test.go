@@ -123,3 +123,20 @@ func TestRunWithLargestInputTakesAllSignalsAndCanBeStopped(t *testing.T) {
 		require.Equal(t, 1000, f.describe(e, "run").UnreadSignals)
 	})
 }
+
+func TestLargestFirstInputFitsBesideTheLargestInputAndResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "stores documents of 15 MiB")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, first, second := f.engine(flow.Options{}), quotedJSON(4<<20-2), quotedJSON(4<<20)
+		run := start(f, flow.Register(e, "job", func(_ *flow.Context, in json.RawMessage) (json.RawMessage, error) {
+			if len(in) == len(first) {
+				return nil, flow.ContinueAsNew(second)
+			}
+			return in, nil
+		}), "run", first)
+		f.drain(e)
+
+		f.requireStatus(e, "run", "DONE")
+		requireSameText(t, second, result(f, run))
+	})
+}

@@ -56,6 +56,7 @@ type effect struct {
 	token, number int
 	key, runName  string
 	node          *node
+	reruns        int64 // the run's Stream.Reruns; starting over hides the earlier items
 	hasFailed     bool
 	isResult      bool // a call has returned its token
 }
@@ -192,6 +193,7 @@ func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	e := &effect{token: j.nextPosition(), number: len(s.attempts[key]) + 1, key: key, runName: x.Name, node: n}
+	e.reruns = x.stored.Stream.Reruns
 	s.effects[e.token], s.attempts[key] = e, append(s.attempts[key], e)
 	j.lines = append(j.lines, fmt.Sprintf("      %s begins %s of %s, token %d", x.process, n.name, x, e.token))
 	if x.confirmLocked(); x.isStaleLocked() {

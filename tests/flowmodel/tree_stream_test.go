@@ -54,7 +54,8 @@ func (s *treeScenario) checkStream(r storedRun, record treeRecord) {
 			byKey[key] = append(byKey[key], values...)
 		}
 		for _, e := range s.effects {
-			if e.isResult && e.runName == r.in.Name && (record.terminated.position == 0 || !record.isDisturbed) {
+			isOfThisRun := e.runName == r.in.Name && e.reruns == r.Stream.Reruns
+			if e.isResult && isOfThisRun && (record.terminated.position == 0 || !record.isDisturbed) {
 				s.journal.reportIf(!slices.Equal(byKey[e.key], e.items()), "%s of %s has the result %d, but the items %v",
 					e.node.name, e.runName, e.token, byKey[e.key])
 			}

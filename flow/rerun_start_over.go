@@ -1,0 +1,67 @@
+package flow
+
+import (
+	"context"
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file handles a signal from SignalWithStart that arrives just before its run ends. The commit that finishes the run also replaces
+// it, as SignalWithStart would have done just after the end.
+
+// signalsOfNextRun returns r's unread signals from the first that needs a new run, or nil. If the function had a signal from its start and
+// has read no signal at all, that signal needs no new run, because the run would otherwise start over forever.
+func (a *activation) signalsOfNextRun(r *run) []signal {
+	for i, s := range r.Signals {
+		if r.needsRestartFor(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny()) {
+			return r.Signals[i:]
+		}
+	}
+	return nil
+}
+
+// finishOrStartOver finishes r, and returns the finished run. If unread signals need a new run, it then makes r that run.
+func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongostore.Changes, o outcome) (*run, error) {
+	input, opts, _ := r.firstArguments()
+	signals := a.signalsOfNextRun(r)
+	r.Signals = r.Signals[:len(r.Signals)-len(signals)]
+	if a.applyFinalStatus(r, ch, o); len(signals) == 0 {
+		return r, nil
+	}
+	finished, fresh := *r, a.newRun(r.DefinitionID, r.ID, input)
+	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
+	fresh.Carried = r.Carried
+	if err := a.replaceRun(ctx, r, ch, fresh); err != nil {
+		return nil, err
+	}
+	r.Signals = slices.Concat(r.Signals, signals)
+	r.recordLastSignalAtRestart()
+	r.setCleanVersion(true)
+	return &finished, nil
+}
+
+// firstArguments returns the input and the options with which r began. An earlier release does not record them when it continues or
+// replaces a run. The results are then the latest ones, and areKnown is false.
+func (r *run) firstArguments() (input payload, opts runformat.FirstOptions, areKnown bool) {
+	switch {
+	case r.FirstOptions.ValidIn != r.Generation:
+		isFirstGeneration := r.Restarts == 0 && !r.StartedAt.IsZero() // the release that lacks StartedAt does not count Restarts either
+		return r.Input, runformat.FirstOptions{Labels: r.Labels, Timeout: r.Timeout}, isFirstGeneration
+	case r.FirstInput.JSON == "" && r.FirstInput.Binary == nil:
+		return r.Input, r.FirstOptions, true
+	}
+	return r.FirstInput, r.FirstOptions, true
+}
+
+// keepFirstArguments passes firstArguments on to the next generation. Children and schedules never start over, so they save the space.
+func (r *run) keepFirstArguments(next bson.ObjectID) {
+	input, opts, areKnown := r.firstArguments()
+	if opts.ValidIn = next; !areKnown || r.ParentID != "" || runformat.IsSchedule(r.ID, r.DefinitionID) {
+		input, opts = payload{}, runformat.FirstOptions{}
+	}
+	r.FirstInput, r.FirstOptions = input, opts
+}

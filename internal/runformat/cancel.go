@@ -1,0 +1,26 @@
+package runformat
+
+import (
+	"fmt"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// CancelReceipt names the call that has returned a run's latest cancellation. It only informs operators.
+type CancelReceipt struct {
+	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	Call    string        `json:"call"`
+	Ended   bool          `json:"ended,omitempty"` // ContinueAsNew has since ended the cancellation
+}
+
+// ExplainCancellation says why a run is unfinished although a call has returned ErrCancelled. It returns "" for any other run.
+func (s *State) ExplainCancellation(status string) string {
+	receipt := s.CancelReceipt
+	switch {
+	case IsFinished(status) || receipt.Call == "" || receipt.ValidIn != s.Generation:
+		return ""
+	case receipt.Ended:
+		return fmt.Sprintf("%q received an earlier cancellation, but the workflow continued as new", receipt.Call)
+	}
+	return fmt.Sprintf("%q has received the cancellation, which is not delivered twice", receipt.Call)
+}
