@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -89,4 +90,23 @@ func TestItemsWithACustomCodecAreHidden(t *testing.T) {
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.NotContains(t, requireTexts(t, pages, "r", "values of items are not shown", "chose signal hello", "version 2"), "draft")
 	require.Contains(t, visibleText(t, pages, runURL("r")+"&view=stream"), "items 3 to 4 The values of items are not shown")
+}
+
+func TestRunPageNamesTheCallThatReceivedTheCancellation(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", map[string]string{"card": "secret"}, func(c *flow.Context, _ any) (any, error) {
+		_ = flow.Sleep(c, "ignored", time.Hour)
+		return nil, cmp.Or(flow.Sleep(c, "month", time.Hour), flow.ContinueAsNew(nil))
+	})
+	redact := func(p monitor.Payload) string { return strings.ReplaceAll(string(p.Data), `"card":"secret"`, "") }
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Payload: redact})
+	require.NoError(t, runs.Engine.Cancel(t.Context(), "r"))
+
+	runs.Drain(t)
+	requireTexts(t, pages, "r", `"sleep ignored" has received the cancellation`, "mongostore terminate")
+	runs.Clock.RunFor(t, time.Hour, runs.Engine)
+	text := requireTexts(t, pages, "r", `"sleep ignored" received an earlier cancellation`, "mongostore terminate", "first_input")
+	require.NotContains(t, text, "secret", "Options.Payload can redact the first input")
 }

@@ -184,6 +184,9 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 						a.logf("%s", repeats[id])
 					}
 				}
+				if note := a.explainCancellation(run.Summary.ID, run.Summary.Status, run.Data); note != "" {
+					a.logf("%s: %s", a.nameItem(run.Summary.ID), note)
+				}
 				switch {
 				case wasNeverAdmitted(run):
 					hasQueued = true
@@ -200,6 +203,16 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 			},
 		})
 	}
+}
+
+// explainCancellation returns "" unless a call of an unfinished run has received a cancellation.
+func (a *app) explainCancellation(id, status string, snapshot []byte) string {
+	var run runformat.State
+	_ = json.Unmarshal(snapshot, &run) // the engine reports damage
+	if reason := run.ExplainCancellation(status); reason != "" {
+		return reason + "; to stop the run without undoing its effects, use " + a.suggest("terminate", id)
+	}
+	return ""
 }
 
 func describeCancellation(hasQueued, hasDelayed, hasBegun bool) string {

@@ -88,3 +88,25 @@ func TestTerminatedRunHasYetToCancelItsChildren(t *testing.T) {
 		})
 	}
 }
+
+func TestCancelAndShowNameTheCallThatReceivedTheCancellation(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.startWorkflow(t, "r", func(c *flow.Context) error {
+		_ = flow.Sleep(c, "ignored", time.Hour)
+		return cmp.Or(flow.Sleep(c, "month", time.Hour), flow.ContinueAsNew(0))
+	})
+	require.NotContains(t, s.requireRun(t, "cancel r -yes", exitOK).err, "terminate")
+	require.NotContains(t, s.requireRun(t, "show -flow r", exitOK).out, "received")
+
+	const received, ended = `"sleep ignored" has received the cancellation`, `"sleep ignored" received an earlier cancellation`
+	for _, want := range []string{received, ended, ended, ended} {
+		s.drain(t)
+		s.requireRun(t, "show -flow r", exitOK, want, "mongostore terminate")
+		s.requireRun(t, "cancel r", exitDryRun, want, "mongostore terminate")
+		s.clock.Advance(time.Hour)
+	}
+	s.requireRun(t, "terminate r -yes", exitOK)
+	require.NotContains(t, s.requireRun(t, "show -flow r", exitOK).out, "received")
+}

@@ -23,6 +23,7 @@ type runDetails struct {
 	UnreadSignals   int              `json:"unread_signals"`
 	RejectedSignals []rejectedSignal `json:"rejected_signals,omitempty"`
 	Items           []itemRow        `json:"items,omitempty"`
+	Cancellation    string           `json:"cancellation,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -66,7 +67,7 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 		return err
 	}
 	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
-	d.StartedAt = run.StartedAt
+	d.StartedAt, d.Cancellation = run.StartedAt, a.explainCancellation(d.ID, d.Status, d.State)
 	for _, attempt := range run.InProgress {
 		d.InProgress = append(d.InProgress, attemptRow(attempt))
 	}
@@ -175,6 +176,9 @@ func (d executionDetails) awaitedCalls() string {
 // print writes the latest checkpoints and attempts, the pending calls, the signals and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
+	if d.Cancellation != "" {
+		a.printf("\n%s\n", d.Cancellation)
+	}
 	if len(d.Checkpoints) > 0 {
 		a.printf("\ncheckpoints, oldest first\n")
 	}
