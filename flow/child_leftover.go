@@ -19,10 +19,6 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	for {
 		fresh := *child // create changes its argument
 		existing, err := q.create(a.ctx, &fresh)
-		if errors.Is(err, mongostore.ErrExists) { // a deploy may have changed the child's workflow
-			existing = new(run)
-			err = cmp.Or(q.runs.Load(a.ctx, child.ID, existing), err)
-		}
 		if existing == nil || !a.isLeftover(existing) {
 			return existing, err
 		}
@@ -33,11 +29,11 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 }
 
 // isLeftover relies on Restarts, which only a deletion resets: another generation with at least this run's count is none of its
-// predecessors. Earlier releases record the count only in the suffix that ChildID appends.
+// predecessors. Earlier releases record the count only in the suffix that ChildID appends, and the one without StartedAt has none.
 func (a *activation) isLeftover(child *run) bool {
 	r, link := a.initial, child.Parent
 	return runformat.IsFinished(child.Status) && child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
-		(link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
+		!r.StartedAt.IsZero() && (link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
 }
 
 // deleteLeftover deletes child, unless it has changed since it was loaded. An error ends the activation, which the relay then retries.

@@ -40,7 +40,7 @@ type branchState struct {
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.initial.ID }
 
-// ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run starts over, by ContinueAsNew, StartOptions.Rerun or
+// ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run begins again, by ContinueAsNew, StartOptions.Rerun or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
 // deleted. A new child then replaces a finished child of the deleted run, but not an unfinished one. ChildID is allowed in steps.
 func (c *Context) ChildID(name string) string {

@@ -52,7 +52,8 @@ type dryRun struct {
 	lastGuessed         string
 	stoppedAt           []string        // the calls without a checkpoint at which branches have stopped
 	awaitedSources      map[string]bool // the signals and children that each Select would wait for, by the names of their pending calls
-	cancelledChild      string          // the first child whose Wait has returned ErrCancelled
+	stepsByName         map[string]*step
+	cancelledChild      string // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
 	activationFailure error
 	endedInFailure    bool
@@ -154,6 +155,13 @@ func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) 
 	if d != nil && (cp != nil || a.position.unreachedBegunSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		d.reached = withKey(d.reached, name, c.path)
 		d.ignoresCancelByCall = withKey(d.ignoresCancelByCall, name, c.ignoresCancel)
+	}
+}
+
+// noteStep records a step, so that CheckReplay can compare its Ticket with the stored one.
+func (dr *dryRunner) noteStep(s *step) {
+	if d := dr.current; d != nil {
+		dr.activation.locked(func() { d.stepsByName = withKey(d.stepsByName, s.name, s) })
 	}
 }
 

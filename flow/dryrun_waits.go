@@ -44,10 +44,13 @@ func asListItem(name string) string { return ", " + name + ", " }
 // hasStoredAllWaits must be true.
 func (a *activation) compareWaits() (missing, added []string) {
 	r := a.initial
-	waits := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done(), beginsClean: true}).waits()
+	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done(), beginsClean: true})
+	waits := d.waits()
 	for _, t := range r.Tickets {
 		if isStepTicket(t) && !waits[t.Call] && a.history.Get(t.Call) == nil {
 			missing = append(missing, t.Call)
+		} else if s := d.stepsByName[runformat.ParseCall(t.Call).Name]; s != nil && !ticketMatchesStep(t, s) {
+			missing = append(missing, t.CallName())
 		}
 		delete(waits, t.Call)
 	}

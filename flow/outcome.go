@@ -169,9 +169,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	if receipt := &r.CancelReceipt; receipt.ValidIn == r.Generation && (o.sawCancel || receipt.Ended) {
 		receipt.ValidIn, receipt.Ended = next.Generation, true
 	}
-	if !a.history.HasConsumedAny() { // see signalsOfNextRun
-		next.SignalsBefore = r.SignalsBefore
-	}
+	next.SignalsBefore, next.UnreadBefore = a.signalsThatWouldLoop(r)
 	a.locked(func() { next.Calls = a.calls.nextGenerationCalls })
 	next.InheritedCancel = r.Cancel
 	r.GenerationState = next

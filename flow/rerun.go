@@ -19,9 +19,10 @@ import (
 // over: one commit finishes it and reruns it with the input and the options with which it began, before any ContinueAsNew. The new run
 // gets that signal and all later ones. Options.OnFinish reports the old run, but Handle.Result waits for the new one.
 //
-// A run that has read no signal does not start over for one that it had from its start. If that run fails or times out, the signal passes
-// to the next run with this ID. Signals that were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or
-// Engine.Terminate, the signals that were sent earlier start nothing.
+// For a signal that it had from its start, a run starts over only if it has read a signal. If it fails, that must be one that it had from
+// its start too. If a run fails or times out without starting over, such unread signals pass to the next run with this ID. Signals that
+// were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or Engine.Terminate, the signals that were sent
+// earlier start nothing.
 //
 // Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.

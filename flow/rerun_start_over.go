@@ -2,6 +2,7 @@ package flow
 
 import (
 	"context"
+	"math"
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -13,11 +14,27 @@ import (
 // This file handles a signal from SignalWithStart that arrives just before its run ends. The commit that finishes the run also replaces
 // it, as SignalWithStart would have done just after the end.
 
-// signalsOfNextRun returns r's unread signals from the first that needs a new run, or nil. If the function had a signal from its start and
-// has read no signal at all, that signal needs no new run, because the run would otherwise start over forever.
-func (a *activation) signalsOfNextRun(r *run) []signal {
+// signalsThatWouldLoop returns the numbers up to which an unread signal must not make r start over, or 0. They cover the signals that
+// r had from its start, until it reads any signal. After a failure, r must have read one of those, so that they get fewer. A run that
+// charges, reads the reply and fails would otherwise charge forever.
+func (a *activation) signalsThatWouldLoop(r *run) (afterReturn, afterFailure int64) {
+	if !a.history.HasConsumedAnyUpTo(math.MaxInt64) {
+		afterReturn = r.SignalsBefore
+	}
+	if last := max(r.SignalsBefore, r.UnreadBefore); !a.history.HasConsumedAnyUpTo(last) {
+		afterFailure = last
+	}
+	return afterReturn, afterFailure
+}
+
+// signalsOfNextRun returns r's unread signals from the first that needs a new run after r has ended with the status, or nil.
+func (a *activation) signalsOfNextRun(r *run, status string) []signal {
+	lastIgnored, afterFailure := a.signalsThatWouldLoop(r)
+	if status == runformat.Failed {
+		lastIgnored = afterFailure
+	}
 	for i, s := range r.Signals {
-		if r.needsRestartFor(s) && (s.Number > r.SignalsBefore || a.history.HasConsumedAny()) {
+		if r.needsRestartFor(s) && s.Number > lastIgnored {
 			return r.Signals[i:]
 		}
 	}
@@ -26,8 +43,8 @@ func (a *activation) signalsOfNextRun(r *run) []signal {
 
 // finishOrStartOver finishes r, and returns the finished run. If unread signals need a new run, it then makes r that run.
 func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongostore.Changes, o outcome) (*run, error) {
-	input, opts, _ := r.firstArguments()
-	signals := a.signalsOfNextRun(r)
+	input, opts, areKnown := r.firstArguments()
+	signals := a.signalsOfNextRun(r, o.status)
 	r.Signals = r.Signals[:len(r.Signals)-len(signals)]
 	if a.applyFinalStatus(r, ch, o); len(signals) == 0 {
 		return r, nil
@@ -35,6 +52,9 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 	finished, fresh := *r, a.newRun(r.DefinitionID, r.ID, input)
 	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
 	fresh.Carried = r.Carried
+	if !areKnown { // the latest input must not pass for the first, or the next start would go back to it
+		fresh.FirstOptions = runformat.FirstOptions{}
+	}
 	if err := a.replaceRun(ctx, r, ch, fresh); err != nil {
 		return nil, err
 	}

@@ -22,14 +22,15 @@ import (
 //
 // Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
 // while no engine was running or the schedule was paused or stopped, only the latest gets a run. If a run cannot be started, because
-// its ID is taken or its input is invalid, the schedule is blocked until its next time. It then logs the error and skips that run.
+// another workflow took its ID before its time or its input is invalid, the schedule is blocked until its next time. It then logs the error
+// and skips that run.
 //
 // If a deploy changes next, the new function applies from when an engine with it starts, or within an hour after the last
 // engine with the old function has stopped. The new function's times before that moment get no run. The time for which
 // the old function was waiting gets a run if it had passed by that moment. If the new function is not deterministic, the
 // engine cannot recognize that case, and starts a run for the latest missed time instead. Functions cannot be compared, so
 // one that returns the time for which the schedule is waiting counts as unchanged, and its past times count as missed.
-// An engine logs an error if another that runs at the same time computes different times, as with other time zone data.
+// An engine logs an error if another has computed a different time, because it cannot tell such a deploy from differing time zone data.
 //
 // The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
 // schedule, take it out of the code, and then Terminate and Delete that run.
@@ -149,18 +150,13 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	return continueSchedule(a, reached)
 }
 
-// logIfPlanDiffers reports that an engine with another next function has stored the time planned. That is an error if it did so after this
-// engine had started: both are then running, and each can start runs at its own times.
+// logIfPlanDiffers reports that an engine with another next function has stored the time planned.
 func (s *schedule) logIfPlanDiffers(a *activation, own schedulePosition, planned time.Time) {
 	plan := a.initial.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
 	if !plan.Pending || planned.Equal(own.next) || a.dryRuns.isActive() || s.hasJitter(own.last, own.next) {
 		return
 	}
-	log := a.log.Warn
-	if plan.Since.After(s.firstActiveAt) {
-		log = a.log.Error
-	}
-	log("flow: another engine has computed a different time for a schedule, because its code or its time zone data differs; "+
+	a.log.Error("flow: another engine has computed a different time for a schedule, because its code or its time zone data differs; "+
 		"while both engines run, a period may get two runs or none", "run", s.id, "stored", planned, "computed", own.next)
 }
 
@@ -218,13 +214,15 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 	if err == nil {
 		r := e.newRun(s.workflow, id, input)
 		r.applyOptions(s.opts.Start)
-		if _, err = e.create(ctx, r); err == nil {
+		var other *run
+		if other, err = e.create(ctx, r); err == nil {
 			e.nudgeLimitAfterStart(r.Ticket, false)
 		}
 		if !errors.Is(err, mongostore.ErrExists) {
 			return err
 		}
-		if other, _, err := e.inspect(ctx, id); err == nil && s.isRunFor(at, other) {
+		if s.isRunFor(at, other) {
+			e.log.Warn("flow: a scheduled time already has a run of another workflow", "run", id, "workflow", other.DefinitionID)
 			return nil
 		}
 	}
@@ -239,7 +237,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		r := e.newRun(s.id, s.id, encodeLastScheduledTime(p.last))
 		r.Calls = p.pendingSleepCalls(e.now())
 		existing, err := e.create(ctx, r)
-		if existing != nil {
+		if existing != nil && err == nil {
 			p, _ = s.positionFromRun(existing)
 		}
 		s.setNextOverdueCheck(p.next)
@@ -248,7 +246,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 			e.cfg.Logger.Warn("flow: a schedule is stopped because its run has finished or belongs to a workflow; "+
 				"call Engine.RestartSchedule, or delete that run and restart", "run", s.id)
 		}
-		if existing != nil {
+		if existing != nil && !isTaken {
 			err = e.wakeSchedules(ctx, s)
 		}
 		if err != nil && !isTaken {

@@ -109,7 +109,7 @@ func (e *Engine) newRun(workflow, id string, input payload) *run {
 	return &run{Header: mongostore.Header{ID: id, DefinitionID: workflow}, State: state}
 }
 
-// create stores r as a new run. If a run of the same workflow has the ID, create returns that run instead.
+// create stores r as a new run. If a run has the ID, create returns that run instead, with ErrExists if it is of another workflow.
 func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 	var ch mongostore.Changes
 	r.beginOrDelay(&ch, q.clock.Now())
@@ -125,7 +125,7 @@ func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 		case err != nil:
 			return nil, err
 		case existing.DefinitionID != r.DefinitionID:
-			return nil, existing.otherWorkflowError(conflict)
+			return existing, existing.otherWorkflowError(conflict)
 		default:
 			return existing, nil
 		}

@@ -124,7 +124,7 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 }
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
-// key is the same for all attempts, also after Resume. It differs between steps and runs, after the run starts over, and
+// key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew or a rerun, and
 // when the ID of a deleted run is used again.
 func IdempotencyKey(ctx context.Context) string {
 	id, ok := ctx.Value(stepContextKey{}).(stepID)
@@ -164,6 +164,7 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 		c.pipelinedStepCount++
 	}
 	c.ignoresCancel = s.IgnoreCancel
+	a.dryRuns.noteStep(s)
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
 		cp = c.retryUntilStored(s)

@@ -50,7 +50,7 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 // If the run is resumed or rerun before Stream has found it finished, Stream continues with the new items.
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
-// latest n items, so -1 gives the current progress. Neither yields items from before a StartOptions.Rerun. Positions restart if the
+// latest n items, so -1 gives the current progress. Neither yields items from before the latest rerun. Positions restart if the
 // run is deleted and its ID is used again. An old position then yields ErrItemsExpired, unless the new stream has already reached it.
 //
 // Stream needs neither Run nor write access. Items that this engine writes arrive at once. For other items, Stream polls every 50 ms,

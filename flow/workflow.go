@@ -54,7 +54,7 @@ func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	e.workflowsByName = withKey(e.workflowsByName, name, def)
 }
 
-// ContinueAsNew returns an error that makes a run start over with a new input and without checkpoints. The workflow function must return
+// ContinueAsNew returns an error that makes a run continue with a new input and without checkpoints. The workflow function must return
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
 // all. The run keeps its ID, labels, unread signals, stream and deadline. It also keeps a cancellation that no call has returned yet. Its
 // unfinished children from StartChild are cancelled.

@@ -40,9 +40,9 @@ type limitState struct {
 	IsSplit    bool           `json:"split,omitempty"`
 	// Stamp increases with each commit of a pass, and is at least PassedAt in Unix microseconds. Unlike Version, it therefore does not
 	// restart if the document is deleted. Release 4 leaves it unchanged.
-	Stamp            int64         `json:"stamp,omitempty"`
-	Release4PassedAt time.Time     `json:"release4_passed_at,omitzero"`
-	Sweep            sweepPosition `json:"sweep,omitzero"`
+	Stamp          int64         `json:"stamp,omitempty"`
+	Release4SeenAt time.Time     `json:"release4_seen_at,omitzero"`
+	Sweep          sweepPosition `json:"sweep,omitzero"`
 }
 
 // longestPeriods has the longest Quota.Per that a limit has lately had, in total and for any key. Starts are kept for that long. Otherwise

@@ -155,7 +155,7 @@ func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error 
 	}
 	recorded, err := p.records.readStarts(ctx, keys)
 	for key, s := range recorded {
-		l.KeyStarts = setInMap(l.KeyStarts, key, s.compacted(p.now, l.quotaOfKey(key), l.LongestPer.PerKey))
+		l.KeyStarts = setInMap(l.KeyStarts, key, s)
 	}
 	for _, key := range keys {
 		l.KeyStarts = setInMap(l.KeyStarts, key, l.KeyStarts[key].add(p.now, cmp.Or(l.quotaOfKey(key).Per, l.LongestPer.PerKey)))

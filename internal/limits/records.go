@@ -86,11 +86,15 @@ func (k recordKind) deletes(limit string, holders []holder) (writes []mongo.Writ
 // startsUpserts returns the writes that copy l.KeyStarts to records. $max compares the stamps, so a delayed write replaces no newer starts.
 func startsUpserts(l *limitState) (writes []mongo.WriteModel) {
 	for key, s := range l.KeyStarts {
-		counts, _ := json.Marshal(s) // integers always encode
-		starts := bson.D{{Key: "stamp", Value: l.Stamp}, {Key: "latest", Value: s.latestTime()}, {Key: "counts", Value: string(counts)}}
-		writes = append(writes, upsertRecord(startsRecords.id(l.ID, key), rawbson.Op("$max", rawbson.Op("starts", starts))))
+		writes = append(writes, upsertRecord(startsRecords.id(l.ID, key), rawbson.Op("$max", startsField(l.Stamp, s))))
 	}
 	return writes
+}
+
+func startsField(stamp int64, s startCountsByTime) bson.D {
+	counts, _ := json.Marshal(s) // integers always encode
+	fields := bson.D{{Key: "stamp", Value: stamp}, {Key: "latest", Value: s.latestTime()}, {Key: "counts", Value: string(counts)}}
+	return rawbson.Op("starts", fields)
 }
 
 // writeRecords applies the writes in order.
@@ -135,7 +139,8 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 // list returns up to n matching records in the order of their IDs, after skipping some.
 func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (records []holder, _ error) {
 	op := rawbson.Op
-	docs, err := rs.aggregate(ctx, filter, op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
+	docs, err := rs.aggregate(ctx, filter,
+		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
 	for _, doc := range docs {
 		key, ticket := rawbson.LookupNested(doc, "_id", "key"), rawbson.LookupNested(doc, "_id", "ticket")
 		records = append(records, holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)})
@@ -168,7 +173,8 @@ func (rs recordStore) updateSplit(ctx context.Context) error {
 }
 
 // readStarts returns the recorded starts of those keys that the document does not list. The records of the others are outdated.
-func (rs recordStore) readStarts(ctx context.Context, keys []string) (byKey map[string]startCountsByTime, _ error) {
+func (rs recordStore) readStarts(ctx context.Context, keys []string) (map[string]startCountsByTime, error) {
+	byKey := map[string]startCountsByTime{}
 	var ids bson.A
 	for _, key := range keys {
 		if rs.limit.KeyStarts[key] == nil {
@@ -182,24 +188,33 @@ func (rs recordStore) readStarts(ctx context.Context, keys []string) (byKey map[
 		}
 		for _, doc := range docs {
 			key := rawbson.String(rawbson.LookupNested(doc, "_id", "key"))
-			byKey = setInMap(byKey, key, rs.parseStarts(key, doc.Lookup("starts")))
+			if byKey[key], err = rs.loadStarts(ctx, key, doc); err != nil {
+				return nil, err
+			}
 		}
 	}
 	return byKey, nil
 }
 
-// parseStarts returns the starts in a key's record. It also raises the limit's stamp to the record's, which can be higher after the
-// document was rebuilt. A later move would otherwise fail to replace the record.
-func (rs recordStore) parseStarts(key string, starts bson.RawValue) (s startCountsByTime) {
-	l := rs.limit
-	stamp, _ := rawbson.WholeNumber(rawbson.Field(starts, "stamp"))
-	l.Stamp = max(l.Stamp, stamp)
-	if json.Unmarshal([]byte(rawbson.String(rawbson.Field(starts, "counts"))), &s) == nil && len(s) > 0 {
-		return s
+// loadStarts returns the compacted starts in a key's record. In a pass, it rewrites starts that are unreadable or from the future, which
+// would otherwise never expire.
+func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Raw) (startCountsByTime, error) {
+	l, op := rs.limit, rawbson.Op
+	stamp, _ := rawbson.WholeNumber(rawbson.LookupNested(record, "starts", "stamp"))
+	l.Stamp = max(l.Stamp, stamp) // a rebuilt document can have a lower stamp, with which no move could replace the record
+	var stored startCountsByTime
+	if json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(record, "starts", "counts"))), &stored) != nil {
+		reason := fmt.Sprintf("of key %q are unreadable, so its rate counts as used up for one period", key)
+		rs.set.cfg.OnDamaged(&mongostore.DamagedError{ExecutionID: l.ID, Field: "starts", Reason: reason})
+		stored = startCountsByTime{{math.MaxInt64, int64(l.quotaOfKey(key).Rate)}} // compacted moves that time back to now
 	}
-	reason := fmt.Sprintf("of key %q are unreadable, so its rate counts as used up for one period", key)
-	rs.set.cfg.OnDamaged(&mongostore.DamagedError{ExecutionID: l.ID, Field: "starts", Reason: reason})
-	return startCountsByTime{{math.MaxInt64, int64(l.quotaOfKey(key).Rate)}} // compacted moves that time back to now
+	s := stored.compacted(rs.set.now(), l.quotaOfKey(key), l.LongestPer.PerKey)
+	if !rs.mustBeCurrent || len(s) == 0 || s.latestTime() == stored.latestTime() {
+		return s, nil
+	}
+	isUnchanged := bson.E{Key: "$expr", Value: op("$eq", bson.A{"$$ROOT", op("$literal", record)})}
+	rewrite := mongo.NewReplaceOneModel().SetFilter(append(op("_id", startsRecords.id(l.ID, key)), isUnchanged))
+	return s, rs.set.writeRecords(ctx, []mongo.WriteModel{rewrite.SetReplacement(startsField(stamp, s))})
 }
 
 // countHolders counts the matching holder records, grouped by an expression. It leaves out the holders that are still in the document,

@@ -197,8 +197,8 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 		return nil, err
 	}
 	l.noteLongestPeriods(s.now())
-	if l.PassedAt.UnixMicro() > l.Stamp {
-		l.Release4PassedAt = l.PassedAt
+	if l.PassedAt.UnixMicro() > l.Stamp { // that pass may be long ago, although release 4 still runs, because an idle limit has none
+		l.Release4SeenAt = s.now()
 	}
 	return l, l.checkForDamage()
 }

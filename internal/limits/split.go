@@ -25,8 +25,8 @@ var defaultSplitThresholds = splitThresholds{holders: 100, keys: 1000, entries: 
 // SplitAtAnySize makes each pass move all that it can, so that a test reaches the records with a few runs. Call it before the first pass.
 func (s *Set) SplitAtAnySize() { s.thresholds = splitThresholds{} }
 
-// release4GracePeriod is how long after a pass of release 4 a limit is split only if its document is full, which stops that release
-// anyway. A rolling deploy and its rollback therefore keep every engine working.
+// release4GracePeriod is how long after finding a pass of release 4 a limit is split only if its document is full, which stops that
+// release anyway. A rolling deploy and its rollback therefore keep every engine working.
 const release4GracePeriod = 24 * time.Hour
 
 // release4Fence is a key of Rounds in a split limit. Release 4 expects a number there, so it fails to decode the limit, quotes this text in
@@ -51,7 +51,7 @@ func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movab
 	case l.IsSplit:
 		mustMove = needsSpace || entries > above.entries
 		p.hasLimitChanged, p.needsImmediateRepeat = p.hasLimitChanged || mustMove, p.needsImmediateRepeat || needsSpace
-	case needsSpace, isLarge && p.now.Sub(l.Release4PassedAt) >= release4GracePeriod:
+	case needsSpace, isLarge && p.now.Sub(l.Release4SeenAt) >= release4GracePeriod:
 		l.IsSplit, l.Sweep, p.hasLimitChanged, p.needsImmediateRepeat = true, sweepPosition{At: p.now}, true, true
 	}
 	return movable, mustMove

@@ -82,10 +82,6 @@ func (u *limitUsage) addRecordedStarts(ctx context.Context, keys []string) error
 	withRate := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Rate == 0 })
 	byKey, err := u.records.readStarts(ctx, withRate)
 	for key, s := range byKey {
-		// If starts from the future were moved back to now, that must be stored, or each read would move them again.
-		if kept := s.compacted(u.now, u.limit.quotaOfKey(key), u.limit.LongestPer.PerKey); len(kept) > 0 && kept.latestTime() < s.latestTime() {
-			u.limit.KeyStarts = setInMap(u.limit.KeyStarts, key, kept)
-		}
 		u.addKeyStarts(key, s)
 	}
 	return err

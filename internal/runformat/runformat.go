@@ -96,6 +96,7 @@ type GenerationState struct {
 	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see recordDeployTime
 	ChangedNext       time.Time            `json:"changed_next,omitzero"`        // its first time from ChangedAt on
 	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see recordLastSignalAtRestart
+	UnreadBefore      int64                `json:"unread_before,omitempty"`      // see signalsThatWouldLoop
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
 }

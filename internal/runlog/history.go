@@ -76,11 +76,16 @@ func (h *History) HasConsumed(signal int64) bool {
 	return h.consumedSignals[signal]
 }
 
-// HasConsumedAny reports whether a wait has taken any signal.
-func (h *History) HasConsumedAny() bool {
+// HasConsumedAnyUpTo reports whether a wait has taken a signal whose number is at most last.
+func (h *History) HasConsumedAnyUpTo(last int64) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return len(h.consumedSignals) > 0
+	for number := range h.consumedSignals {
+		if number <= last {
+			return true
+		}
+	}
+	return false
 }
 
 // All returns the checkpoints by name, in a map of the caller's own.

@@ -185,6 +185,10 @@ func TestSplitLimitCorrectsTheRecordOfAKey(t *testing.T) {
 				f.drain(e)
 				_, err := limitDocuments(f).UpdateOne(f.ctx(), bson.M{"_id.starts_of": "l"}, bson.M{"$set": change})
 				require.NoError(t, err)
+				if name == "unreadable" { // with the default thresholds, no move replaces the record
+					e = f.engine(limitOf(flow.Limit{PerKey: dailyRate(1)}))
+					w = registerSlotHolder(e, &begun)
+				}
 				enqueue(f, w, "second", "k", 0)
 				enqueue(f, w, "third", "k", 0)
 				enqueue(f, w, "other", "other", 0)

@@ -92,6 +92,7 @@ func TestCheckReplayNamesEachChangedWait(t *testing.T) {
 			"added source":    {j.selects(false, "a"), j.selects(true, "a"), "", "child added source/c"},
 			"removed source":  {j.selects(true, "a"), j.selects(false, "a"), "child removed source/c", ""},
 			"removed Wait":    {awaitsChild(j.child, "c"), startsChild(j.child, "c"), "child c", ""},
+			"removed Ticket":  {awaitsSlot("a"), new(stepJournal).step("a"), "limit l", ""},
 			"slot":            {awaitsSlot("a"), awaitsSlot("b"), "step a", "step b"},
 		} {
 			j.suspend(f, id, test.before)

@@ -32,15 +32,15 @@ func TestRunStartsOverWithItsFirstInput(t *testing.T) {
 		patch func(fields map[string]any)
 		want  []int
 	}{
-		"started by this release":       {func(map[string]any) {}, []int{40, 1}},
-		"started by an earlier release": {func(fields map[string]any) { delete(fields, "first_options") }, []int{40, 1}},
+		"started by this release":       {func(map[string]any) {}, []int{40, 1, 1}},
+		"started by an earlier release": {func(fields map[string]any) { delete(fields, "first_options") }, []int{40, 1, 1}},
 		"continued by an earlier release": {func(fields map[string]any) {
 			delete(fields, "first_options")
 			fields["restarts"] = 1
-		}, []int{40, 41}},
+		}, []int{40, 41, 42}},
 		"replaced by an earlier release, which keeps unknown members": {func(fields map[string]any) {
 			fields["restarts"], fields["generation"], fields["first_input"] = 1, "659200800102030405060708", map[string]any{"json": "500"}
-		}, []int{40, 41}},
+		}, []int{40, 41, 42}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -52,7 +52,7 @@ func TestRunStartsOverWithItsFirstInput(t *testing.T) {
 				}
 				e := f.engine(flow.Options{})
 				w = registerUsageMeter(e, func(sum int) {
-					if bills = append(bills, sum); len(bills) == 1 {
+					if bills = append(bills, sum); len(bills) < 3 {
 						send(1)
 					}
 				})
@@ -116,5 +116,24 @@ func TestRunThatFailsBeforeItReadsASignalDoesNotLoop(t *testing.T) {
 		f.requireStatus(e, "r", "FAILED")
 		require.Equal(t, []string{"0", "1", "0", "1"}, steps.all())
 		require.Equal(t, 2, f.describe(e, "r").UnreadSignals)
+	})
+}
+
+func TestRunThatFailsAfterReadingOnlyAReplyDoesNotLoop(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := flow.Register(e, "w", func(c *flow.Context, round int) (int, error) {
+			if _ = awaitBareSignal(c, "paid"); round == 0 {
+				return 0, flow.ContinueAsNew(1)
+			}
+			return 0, errors.New("down")
+		})
+		signalWithStart(f, w, "a")
+		for range 2 {
+			require.NoError(t, e.Signal(f.ctx(), "r", "paid", nil, ""))
+			f.drain(e)
+		}
+		f.requireStatus(e, "r", "FAILED")
 	})
 }

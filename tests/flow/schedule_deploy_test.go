@@ -82,13 +82,12 @@ func TestScheduleLogsThatItsEnginesDisagree(t *testing.T) {
 			return gatedSchedule{next: next}.deploy(f)
 		}
 		outdated, current := deploy(6), deploy(5)
-		require.NotContains(t, current.log.String(), "level=ERROR", "so far, this may be a deploy")
 
 		outdated.pass(time.Hour)
 		current.pass(time.Hour)
 
 		require.Regexp(t, `level=ERROR .*time zone data.* stored=2024-01-01T02:00:00.000Z computed=2024-01-01T01:00`, outdated.log.String())
-		require.Regexp(t, `(?s)level=WARN .*time zone data.*level=ERROR .*time zone data`, current.log.String())
+		require.Regexp(t, `level=ERROR .*time zone data`, current.log.String())
 	})
 }
 
