@@ -259,21 +259,18 @@ func (f flowSupport) Find(ctx context.Context, q document.Query) ([]bson.Raw, er
 func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error) {
 	ctx, cancel := f.withOpTimeout(ctx)
 	defer cancel()
-	reader, err := f.Reader(ctx, mustBeCurrent)
+	reader, err := f.readerByID(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
+		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 	}
 	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
-// Reader returns the executions collection, with the read concern of FindAsLoad.
-func (f flowSupport) Reader(ctx context.Context, mustBeCurrent bool) (*mongo.Collection, error) {
-	reader, err := f.readerByID(ctx)
-	if err == nil && mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
-		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
-	}
-	return reader, err
-}
+// Reader returns the executions collection, with the read concern of Load.
+func (f flowSupport) Reader(ctx context.Context) (*mongo.Collection, error) { return f.readerByID(ctx) }
 
 // Nudge makes a timer of the execution due, if it exists and meets the conditions, and wakes a relay. It leaves the version unchanged.
 func (f flowSupport) Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error) {

@@ -92,7 +92,7 @@ func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionP
 	if err != nil || p.limit.Declared == nil {
 		return p, err
 	}
-	p.records = recordStore{set: loop.limits, limit: p.limit, mustBeCurrent: true}
+	p.records = recordStore{set: loop.limits, limit: p.limit, mayWrite: true}
 	cached, _ := loop.fullKeys.Load(loop.limitName)
 	p.wereFull, _ = cached.(fullKeys)
 	return p, p.run(ctx)

@@ -110,12 +110,13 @@ func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error
 }
 
 // recordStore reads the records of a loaded limit. Unless the limit is split, it finds none and sends no command.
+//
+// No read misses the record of an entry that had left the loaded document. The driver sends it to the primary that returned the document
+// or to a later one, and behind a router it is linearizable.
 type recordStore struct {
-	set   *Set
-	limit *limitState
-	// mustBeCurrent must be set if a result can lead to an admission. A former primary may lack the records of entries that have left the
-	// document, and the commit of the limit would not detect that.
-	mustBeCurrent bool
+	set      *Set
+	limit    *limitState
+	mayWrite bool // false for reports, whose user may be read-only
 }
 
 func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bson.D) (docs []bson.Raw, err error) {
@@ -124,7 +125,7 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 	}
 	ctx, cancel := rs.set.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	reader, err := internalsOf(rs.set.limitStore).Reader(ctx, rs.mustBeCurrent)
+	reader, err := internalsOf(rs.set.limitStore).Reader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -209,7 +210,7 @@ func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Ra
 		stored = startCountsByTime{{math.MaxInt64, int64(l.quotaOfKey(key).Rate)}} // compacted moves that time back to now
 	}
 	s := stored.compacted(rs.set.now(), l.quotaOfKey(key), l.LongestPer.PerKey)
-	if !rs.mustBeCurrent || len(s) == 0 || s.latestTime() == stored.latestTime() {
+	if !rs.mayWrite || len(s) == 0 || s.latestTime() == stored.latestTime() {
 		return s, nil
 	}
 	isUnchanged := bson.E{Key: "$expr", Value: op("$eq", bson.A{"$$ROOT", op("$literal", record)})}

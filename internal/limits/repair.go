@@ -70,7 +70,7 @@ func (s *Set) addMissingHolders(ctx context.Context, l *limitState, held []holde
 
 // selectUnknownHolders returns those of held that are neither in the document nor in a record. It also corrects l.IsSplit.
 func (s *Set) selectUnknownHolders(ctx context.Context, l *limitState, held []holder) ([]holder, error) {
-	records := recordStore{set: s, limit: l, mustBeCurrent: true}
+	records := recordStore{set: s, limit: l}
 	if err := records.updateSplit(ctx); err != nil {
 		return nil, err
 	}

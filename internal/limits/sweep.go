@@ -52,7 +52,7 @@ func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 		return err
 	}
 	holders := slices.Concat(rechecks, swept, withoutTicketsOf(released, l.Holders))
-	runs, err := p.limits.readRunStates(ctx, distinctRunIDs(holders, func(holder) bool { return true }), true)
+	runs, err := p.limits.readRunsOfHolders(ctx, holders)
 	if err != nil {
 		return err
 	}
