@@ -107,15 +107,21 @@ func (q *fullKeyQueue) insertWaiters(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	const digits = 8 // the random end of a ticket's ID
 	ticket, _ := document.Lookup("tickets", "first").StringValueOK()
-	if len(ticket) <= digits {
+	if len(ticket) <= ticketDigits {
 		return fmt.Errorf("a queued run has the ticket ID %q", ticket)
 	}
 	return insertAll(ctx, runsOf(q.db), q.waiting, func(k int) any {
-		copied := template{document, id}.withID(fmt.Sprintf("%0*x", len(id), k))
-		return bson.Raw(bytes.ReplaceAll(copied, []byte(ticket), fmt.Appendf(nil, "%s%0*x", ticket[:len(ticket)-digits], digits, k)))
+		return withTicketNumber(template{document, id}.withID(fmt.Sprintf("%0*x", len(id), k)), ticket, k)
 	})
+}
+
+// ticketDigits is the length of the random end of a ticket's ID.
+const ticketDigits = 8
+
+// withTicketNumber returns a copy of the document in which the ticket's ID ends with n.
+func withTicketNumber(document bson.Raw, ticket string, n int) bson.Raw {
+	return bytes.ReplaceAll(document, []byte(ticket), fmt.Appendf(nil, "%s%0*x", ticket[:len(ticket)-ticketDigits], ticketDigits, n))
 }
 
 // loneRuns stops its engine after each round, because the server counts the documents that any client examines.

@@ -15,6 +15,7 @@ import (
 // Suffixes of the series that recordCost adds.
 const (
 	commandsSuffix  = " commands"
+	trafficSuffix   = " traffic" // bytes sent and received
 	documentsSuffix = " documents"
 	keysSuffix      = " keys"
 )
@@ -22,8 +23,8 @@ const (
 // settleTime lets the pass that frees a run's slot finish, so that it counts, and the next run finds the engine idle.
 const settleTime = 100 * time.Millisecond
 
-// cost is a reading of cumulative counters. Only commands is the fleet's own; the others are the whole server's.
-type cost struct{ commands, documents, keys int64 }
+// cost is a reading of cumulative counters. Only commands and bytes are the fleet's own; the others are the whole server's.
+type cost struct{ commands, bytes, documents, keys int64 }
 
 func (f *fleet) readCost(ctx context.Context) (cost, error) {
 	var status struct {
@@ -35,7 +36,7 @@ func (f *fleet) readCost(ctx context.Context) (cost, error) {
 		}
 	}
 	err := f.db.Client().Database("admin").RunCommand(ctx, bson.M{"serverStatus": 1}).Decode(&status)
-	return cost{f.commands.Load(), status.Metrics.Examined.Documents, status.Metrics.Examined.Keys}, err
+	return cost{f.commands.Load(), f.bytes.Load(), status.Metrics.Examined.Documents, status.Metrics.Examined.Keys}, err
 }
 
 // recordCost calls execute, and adds its cost per run to the series with the given name.
@@ -49,6 +50,7 @@ func (f *fleet) recordCost(ctx context.Context, got samples, name string, runs i
 	}
 	after, err := f.readCost(ctx)
 	got.add(name+commandsSuffix, float64(after.commands-before.commands)/float64(runs))
+	got.add(name+trafficSuffix, float64(after.bytes-before.bytes)/float64(runs))
 	got.add(name+documentsSuffix, float64(after.documents-before.documents)/float64(runs))
 	got.add(name+keysSuffix, float64(after.keys-before.keys)/float64(runs))
 	return err

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/bench/internal/harness"
@@ -30,6 +32,7 @@ type fleet struct {
 	db       *mongo.Database // on the testbed's client, so that its commands are not counted
 	members  []fleetMember
 	commands atomic.Int64
+	bytes    atomic.Int64 // of commands and replies; only with countsBytes
 	cancel   func()
 	running  sync.WaitGroup
 }
@@ -47,6 +50,8 @@ type fleetConfig struct {
 	workers  int // of each engine; 0 means the default
 	limit    flow.Limit
 	workflow func(c *flow.Context, input int) error
+
+	countsBytes bool // optional, so that monitoring replies does not slow the timed rows
 }
 
 // withFleet calls use with engines that are set up, but not yet running.
@@ -66,7 +71,17 @@ func withFleet(ctx context.Context, db *mongo.Database, config fleetConfig, use 
 
 func (f *fleet) addMember(config fleetConfig) (err error) {
 	var m fleetMember
-	if m.client, err = connect(&f.commands); err != nil {
+	clientOpts := options.Client()
+	if config.countsBytes {
+		clientOpts.SetMonitor(&event.CommandMonitor{
+			Started: func(_ context.Context, e *event.CommandStartedEvent) {
+				f.commands.Add(1)
+				f.bytes.Add(int64(len(e.Command)))
+			},
+			Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { f.bytes.Add(int64(len(e.Reply))) },
+		})
+	}
+	if m.client, err = connect(&f.commands, clientOpts); err != nil {
 		return err
 	}
 	opts := flow.Options{Workers: config.workers}

@@ -78,7 +78,7 @@ func ratios(dividends, divisors []float64) (all []float64) {
 // roundSignificant rounds to four significant digits; further digits would be noise.
 func roundSignificant(v float64) float64 { return harness.Round(v, 4) }
 
-const lineFormat = "%-26s %10s %10s %-23s %-22s %6s  %-18s %s\n"
+const lineFormat = "%-28s %10s %10s %-23s %-22s %6s  %-18s %s\n"
 
 func printHeader() {
 	fmt.Printf(lineFormat, "row", "measured", "baseline", "unit", "ratio", "before", "target", "took")

@@ -117,6 +117,9 @@ func limitBenchmarks() []benchmark {
 			newRow("limits/backlog/commands", "commands", "backlog"+commandsSuffix, "none"+commandsSuffix, 1.1),
 			newRow("limits/backlog/documents", "documents", "backlog"+documentsSuffix, "none"+documentsSuffix, 1.1),
 			newRow("limits/backlog/keys", "index keys", "backlog"+keysSuffix, "none"+keysSuffix, 0)}},
+		ratedKeysCase().benchmark("limits/size/keys"),
+		holdersCase(20_000, 0).benchmark("limits/size/holders"),
+		holdersCase(9_000, 10_000).benchmark("limits/size/total"),
 	}
 }
 

@@ -35,7 +35,7 @@ type testbed struct {
 }
 
 // connect returns a client of the replica set. If commands is not nil, it counts the commands sent.
-func connect(commands *atomic.Int64) (*mongo.Client, error) {
+func connect(commands *atomic.Int64, overrides ...*options.ClientOptions) (*mongo.Client, error) {
 	uri := os.Getenv("MONGOSTORE_TEST_RS_URI")
 	if uri == "" {
 		return nil, errors.New("MONGOSTORE_TEST_RS_URI is not set: run `make bench`, which starts a server")
@@ -44,7 +44,7 @@ func connect(commands *atomic.Int64) (*mongo.Client, error) {
 	if commands != nil {
 		opts.SetMonitor(&event.CommandMonitor{Started: func(context.Context, *event.CommandStartedEvent) { commands.Add(1) }})
 	}
-	return mongo.Connect(opts)
+	return mongo.Connect(append([]*options.ClientOptions{opts}, overrides...)...)
 }
 
 func disconnect(client *mongo.Client) { _ = client.Disconnect(context.Background()) }
