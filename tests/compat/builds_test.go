@@ -19,7 +19,7 @@ const (
 	// workingTree stands for the current code in place of a commit.
 	workingTree = "current"
 
-	peerPackage, flowPeerPackage = "tests/compat/peer", "tests/compat/flowpeer"
+	peerPackage, flowPeerPackage, limitsPeerPackage = "tests/compat/peer", "tests/compat/flowpeer", "tests/compat/limitspeer"
 )
 
 // builds holds the sources and programs that the tests share. Go's build cache is keyed by directory, so each further copy of a
@@ -76,7 +76,7 @@ func (b *builds) source(t *testing.T, commit string) string {
 		if err := os.Mkdir(dir, 0o755); err != nil {
 			return err
 		}
-		return release.Source(t.Context(), commit, dir, peerPackage, flowPeerPackage, "tests/compat/workflows")
+		return release.Source(t.Context(), commit, dir, peerPackage, flowPeerPackage, limitsPeerPackage, "tests/compat/workflows")
 	})
 	if errors.Is(err, release.ErrNoHistory) {
 		t.Skipf("commit %s cannot be built: %v", commit, err)
