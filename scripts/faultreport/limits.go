@@ -21,9 +21,13 @@ var limitsCounts = []flowCount{
 	{"leaked_slots", "leaked slots"},
 	{"outlived_leases", "attempts that outlived their leases"},
 	{"repeated_attempts", "repeated after crashes"},
+	{"split_runs", "more runs"},
+	{"holder_records", "holder records"},
+	{"leaked_records", "leaked records"},
 }
 
-const limitsSentences = "On a %s, %s with %s, %s and %s had %s, %s and %s. The exceptions were %s and %s."
+const limitsSentences = "On a %s, %s with %s, %s and %s had %s, %s and %s. The exceptions were %s and %s. " +
+	"These results also cover %s under split limits, with at least %s and %s."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

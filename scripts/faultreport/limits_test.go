@@ -8,12 +8,14 @@ import (
 )
 
 const limitsRecords = `{"limits":"replica set of three","failed":false,"runs":10000,"worker_kills":21,"server_kills":3,` +
+	`"split_runs":800,"holder_records":950,"leaked_records":0,` +
 	`"lost_replies":900,"exceeded_quotas":0,"unfinished":0,"leaked_slots":0,"outlived_leases":12,"repeated_attempts":7}` + "\n"
 
 func TestLimitsResultsHaveAParagraphPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, 10,000 runs with 21 worker kills, 3 server kills and 900 lost replies had 0 exceeded quotas, " +
-		"0 unfinished runs and 0 leaked slots. The exceptions were 12 attempts that outlived their leases and 7 repeated after crashes."
+		"0 unfinished runs and 0 leaked slots. The exceptions were 12 attempts that outlived their leases and 7 repeated after crashes. " +
+		"These results also cover 800 more runs under split limits, with at least 950 holder records and 0 leaked records."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
 

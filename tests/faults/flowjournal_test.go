@@ -77,10 +77,12 @@ func (j *flowJournal) endAttemptsOf(pid int, killedAt time.Time) {
 	}
 }
 
-func (j *flowJournal) timedAttempts() []timedAttempt {
+func (j *flowJournal) timedAttempts() []timedAttempt { return j.timedAttemptsIn("") }
+
+func (j *flowJournal) timedAttemptsIn(queue string) []timedAttempt {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.Collect(maps.Values(j.timed))
+	return slices.DeleteFunc(slices.Collect(maps.Values(j.timed)), func(a timedAttempt) bool { return a.Queue != queue })
 }
 
 // history needs j.mu while workers are running.

@@ -85,6 +85,7 @@ type limitsScenario struct {
 	ended      chan struct{} // receives when a run's function has returned, or its control is complete
 	refusals   atomic.Int64  // of Delete, for a run that had finished
 	record     *limitsRecord
+	split      *splitWorkload
 }
 
 func newLimitsScenario(t *testing.T, topology string, runs int) *limitsScenario {
@@ -99,15 +100,10 @@ func newLimitsScenario(t *testing.T, topology string, runs int) *limitsScenario 
 		dialer[node.Addr()] = s.networks[i].proxy.Addr()
 	}
 	direct := mongotest.Connect(t, uri, longSelectionTimeout, flowClientOptions())
-	s.record.Server, s.checker = serverVersion(t, direct), s.newEngine(direct)
-	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
-	defer cancel()
-	require.NoError(t, s.checker.Setup(ctx))
-	if topology == "sharded" {
-		require.NoError(t, s.checker.Shard(ctx))
-	}
-	s.caller = s.newEngine(mongotest.Connect(t, uri, flowClientOptions(), options.Client().SetDialer(dialer)))
-	s.job = flow.Register[limitedInput, bool](s.caller, limitedWorkflow, nil)
+	proxied := mongotest.Connect(t, uri, flowClientOptions(), options.Client().SetDialer(dialer))
+	s.record.Server = serverVersion(t, direct)
+	s.openQueue("", direct, proxied, topology == "sharded")
+	s.split = newSplitWorkload(s, direct, proxied, topology == "sharded")
 	for i := range runs {
 		s.runs = append(s.runs, s.plan(i))
 	}
@@ -117,8 +113,19 @@ func newLimitsScenario(t *testing.T, topology string, runs int) *limitsScenario 
 	return s
 }
 
-func (s *limitsScenario) newEngine(client *mongo.Client) *flow.Engine {
-	e, err := newLimitsEngine(client)
+func (s *limitsScenario) openQueue(queue string, direct, proxied *mongo.Client, isSharded bool) {
+	s.checker, s.caller = s.newEngine(direct, queue), s.newEngine(proxied, queue)
+	s.job = flow.Register[limitedInput, bool](s.caller, limitedWorkflow, nil)
+	ctx, cancel := context.WithTimeout(s.t.Context(), mongotest.Timeout)
+	defer cancel()
+	require.NoError(s.t, s.checker.Setup(ctx))
+	if isSharded {
+		require.NoError(s.t, s.checker.Shard(ctx))
+	}
+}
+
+func (s *limitsScenario) newEngine(client *mongo.Client, queue string) *flow.Engine {
+	e, err := newLimitsEngine(client, queue)
 	require.NoError(s.t, err)
 	return e
 }
@@ -189,6 +196,7 @@ func (s *limitsScenario) run(rates faultRates) {
 	}
 	if hasEnded {
 		s.awaitIdle()
+		s.split.queue.awaitIdle()
 	}
 	s.fleet.killAll()
 	s.record.Seconds = time.Since(began).Seconds()
@@ -201,10 +209,15 @@ func (s *limitsScenario) runWithFaults() bool {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var callers sync.WaitGroup
 	defer callers.Wait()
+	defer s.split.callers.Wait()
 	defer cancel()
 	began := time.Now()
 	callers.Go(func() { s.feed(ctx, s.runs[:openingRuns]) })
 	if !s.awaitFullQuotas() { // the gate keeps these slots taken
+		return false
+	}
+	s.split.begin(ctx)
+	if !s.poll("records before the first kill", s.split.sampleRecords) {
 		return false
 	}
 	callers.Go(func() { s.feed(ctx, s.runs[openingRuns:]) })
@@ -231,7 +244,7 @@ func (s *limitsScenario) runWithFaults() bool {
 		}
 		s.t.Logf("round %d of %d ended after %v", round+1, rounds, time.Since(began).Round(time.Second))
 	}
-	return true
+	return s.split.end(ctx)
 }
 
 // reachRate starts the first run, whose steps should use up the rate within one period. Cold or slow workers may take longer, so

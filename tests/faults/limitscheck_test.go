@@ -37,6 +37,11 @@ type limitsRecord struct {
 	ExceededQuotas int `json:"exceeded_quotas"`
 	Unfinished     int `json:"unfinished"`   // runs that did not end as their plan allows
 	LeakedSlots    int `json:"leaked_slots"` // holders and waiting tickets at the end
+
+	SplitRuns     int `json:"split_runs"`     // in addition to Runs; the other counts include them
+	HolderRecords int `json:"holder_records"` // the different ones that samples have found
+	StartsRecords int `json:"starts_records"` // likewise, with each of their versions
+	LeakedRecords int `json:"leaked_records"` // of holders, at the end
 }
 
 // check compares the journal with the quotas, and the stored data with the plan, after the workers have ended.
@@ -44,38 +49,51 @@ func (s *limitsScenario) check() {
 	t, r := s.t, s.record
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
-	s.checkQuotas()
-	s.checkEnds(ctx)
-	all, err := s.checker.LimitStats(ctx)
-	require.NoError(t, err)
-	require.Len(t, all, 3)
-	for _, l := range all {
-		r.LeakedSlots += l.Holders + l.Waiting
-	}
-	r.RefusedDeletes = int(s.refusals.Load())
+	attempts := s.journal.timedAttempts()
+	u := usageOf(attempts)
+	s.checkQueue(ctx, attempts, []quotaPeak{
+		{"runs at once", runLimit, runConcurrency, u.runs},
+		{"runs of one key at once", runLimit, keyConcurrency, u.runsPerKey},
+		{"steps at once", workLimit, workConcurrency, u.works},
+		{"starts within a period", askLimit, askRate, u.asks},
+	})
+	s.split.check(ctx)
 	t.Logf("%+v", *r)
-	assert.Zero(t, r.LeakedSlots, "holders and waiting tickets: %+v", all)
 	assert.Positive(t, r.InterruptedAttempts, "interrupted attempts")
 	assert.Positive(t, r.RepeatedAttempts, "repeated attempts")
 	assert.Positive(t, r.ServerKills, "server kills")
 	assert.Positive(t, r.LostReplies, "lost replies")
 }
 
+// quotaPeak is a quota with its highest use.
+type quotaPeak struct {
+	name, limit string
+	quota       int
+	peak
+}
+
+// checkQueue checks one queue, and adds its counts to the record.
+func (s *limitsScenario) checkQueue(ctx context.Context, attempts []timedAttempt, peaks []quotaPeak) {
+	s.checkQuotas(attempts, peaks)
+	s.checkEnds(ctx)
+	all, err := s.checker.LimitStats(ctx)
+	require.NoError(s.t, err)
+	require.Len(s.t, all, 3)
+	for _, l := range all {
+		s.record.LeakedSlots += l.Holders + l.Waiting
+		assert.Zero(s.t, l.Holders+l.Waiting, "holders and waiting tickets: %+v", l)
+	}
+	s.record.RefusedDeletes += int(s.refusals.Load())
+}
+
 // checkQuotas also fails if a quota was never reached, because the test could then not have seen it exceeded.
-func (s *limitsScenario) checkQuotas() {
-	r, attempts := s.record, s.journal.timedAttempts()
-	u := usageOf(attempts)
-	r.Attempts, r.InterruptedAttempts, r.OutlivedLeases, r.RepeatedAttempts = len(attempts), u.interrupted, u.outlived, u.repeated
-	for _, q := range []struct {
-		name, limit string
-		quota       int
-		peak
-	}{
-		{"runs at once", runLimit, runConcurrency, u.runs},
-		{"runs of one key at once", runLimit, keyConcurrency, u.runsPerKey},
-		{"steps at once", workLimit, workConcurrency, u.works},
-		{"starts within a period", askLimit, askRate, u.asks},
-	} {
+func (s *limitsScenario) checkQuotas(attempts []timedAttempt, peaks []quotaPeak) {
+	r, u := s.record, usageOf(attempts)
+	r.Attempts += len(attempts)
+	r.InterruptedAttempts += u.interrupted
+	r.OutlivedLeases += u.outlived
+	r.RepeatedAttempts += u.repeated
+	for _, q := range peaks {
 		s.t.Logf("%s: %d of %d, reached %d times", q.name, q.use, q.quota, q.times)
 		assert.Equal(s.t, q.quota, q.use, q.name)
 		if q.use > q.quota {
@@ -107,7 +125,7 @@ func (s *limitsScenario) checkEnds(ctx context.Context) {
 			}
 		}
 	}
-	r.Keys = len(keys)
+	r.Keys += len(keys)
 }
 
 // allowedEnds returns the statuses that the run may have at the end. A control may come too late.

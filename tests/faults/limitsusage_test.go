@@ -15,6 +15,7 @@ import (
 // timedAttempt is one call of a step's function. Times are Unix nanoseconds on the clock that all processes share, or zero.
 type timedAttempt struct {
 	ID, Run, Key, Step, Limit string
+	Queue                     string
 	Activation                string // differs for each call of the run's function
 	Process                   int
 	Number                    int  // StepInfo.Attempt, which advances only if the engine knows the outcome of the attempt before

@@ -17,6 +17,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/limits"
 )
 
 const (
@@ -34,6 +35,13 @@ const (
 	askRate, askPeriod            = 50, 2 * time.Second
 )
 
+// A second queue has limits of the same names, which are split at any size. Its rate applies to each key.
+const (
+	splitQueue                               = "split"
+	splitRunConcurrency, splitKeyConcurrency = 10, 3
+	splitWorkConcurrency, splitAskRate       = 3, 3
+)
+
 // The recorded test has more slots, so that its passes and commits share the cost of more runs.
 // Steps in workLimit stall for the first two fifths of each stallCycle. All slots then fill up, so one too many would show.
 var runConcurrency, keyConcurrency, workConcurrency, stallCycle = func() (int, int, int, time.Duration) {
@@ -45,9 +53,10 @@ var runConcurrency, keyConcurrency, workConcurrency, stallCycle = func() (int, i
 
 // limitedInput is the input of a run.
 type limitedInput struct {
-	Key            string
+	Queue, Key     string
 	Priority       int
-	Asks, Works    int // the numbers of parallel steps in askLimit, and then in workLimit
+	Asks, Works    int           // the numbers of parallel steps in askLimit, and then in workLimit
+	Sleep          time.Duration // between the two
 	HeldLimit      string
 	IsNeverStopped bool // the test neither cancels nor terminates it
 }
@@ -65,20 +74,28 @@ func (d proxyDialer) DialContext(ctx context.Context, network, addr string) (net
 
 type attemptNumberKey struct{}
 
-func newLimitsEngine(client *mongo.Client) (*flow.Engine, error) {
+var limitsByQueue = map[string]map[string]flow.Limit{
+	"": {
+		runLimit:  {Total: flow.Quota{Concurrency: runConcurrency}, PerKey: flow.Quota{Concurrency: keyConcurrency}},
+		workLimit: {Total: flow.Quota{Concurrency: workConcurrency}},
+		askLimit:  {Total: flow.Quota{Rate: askRate, Per: askPeriod}},
+	},
+	splitQueue: {
+		runLimit:  {Total: flow.Quota{Concurrency: splitRunConcurrency}, PerKey: flow.Quota{Concurrency: splitKeyConcurrency}},
+		workLimit: {Total: flow.Quota{Concurrency: splitWorkConcurrency}},
+		askLimit:  {PerKey: flow.Quota{Rate: splitAskRate, Per: askPeriod}},
+	},
+}
+
+func newLimitsEngine(client *mongo.Client, queue string) (*flow.Engine, error) {
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	store, err := mongostore.New(client, mongostore.Config{Database: flowDatabase, OpTimeout: 3 * time.Second, Logger: log})
 	if err != nil {
 		return nil, err
 	}
 	return flow.New(store, flow.Options{
-		LeaseFor: 2 * time.Second, PollEvery: 200 * time.Millisecond,
+		Queue: queue, Limits: limitsByQueue[queue], LeaseFor: 2 * time.Second, PollEvery: 200 * time.Millisecond,
 		Step: flow.StepOptions{Backoff: func(int) time.Duration { return 20 * time.Millisecond }},
-		Limits: map[string]flow.Limit{
-			runLimit:  {Total: flow.Quota{Concurrency: runConcurrency}, PerKey: flow.Quota{Concurrency: keyConcurrency}},
-			workLimit: {Total: flow.Quota{Concurrency: workConcurrency}},
-			askLimit:  {Total: flow.Quota{Rate: askRate, Per: askPeriod}},
-		},
 		Interceptor: func(ctx context.Context, step flow.StepInfo, next func(context.Context) error) error {
 			return next(context.WithValue(ctx, attemptNumberKey{}, step.Attempt))
 		},
@@ -95,14 +112,27 @@ func runLimitsWorker(uri, proxies string) error {
 	if err != nil {
 		return err
 	}
-	engine, err := newLimitsEngine(client)
+	engine, err := newLimitsEngine(client, "")
 	if err != nil {
 		return err
 	}
+	splitEngine, err := newLimitsEngine(client, splitQueue)
+	if err != nil {
+		return err
+	}
+	set, err := limits.Open(splitEngine.Store())
+	if err != nil {
+		return err
+	}
+	set.SplitAtAnySize()
 	w := &flowWorker{engine: engine}
-	flow.Register(engine, limitedWorkflow, w.job)
 	go w.readRequests()
-	return engine.Run(context.Background())
+	ended := make(chan error)
+	for _, e := range []*flow.Engine{engine, splitEngine} {
+		flow.Register(e, limitedWorkflow, w.job)
+		go func() { ended <- e.Run(context.Background()) }()
+	}
+	return <-ended
 }
 
 // job is the workflow under test. Its first step has no ticket, and so shows that the run has its own slot.
@@ -115,7 +145,7 @@ func (w *flowWorker) job(c *flow.Context, in limitedInput) (bool, error) {
 				opts.Ticket = flow.Ticket{Limit: limit, Key: in.Key, Priority: in.Priority + i%2}
 			}
 			a := timedAttempt{Run: c.RunID(), Key: in.Key, Step: fmt.Sprint(name, " ", i), Limit: limit, Activation: activation}
-			a.IsNeverStopped = in.IsNeverStopped
+			a.Queue, a.IsNeverStopped = in.Queue, in.IsNeverStopped
 			return flow.Do(c, a.Step, func(ctx context.Context) error {
 				end := measure(ctx, a)
 				if limit != "" && limit == in.HeldLimit {
@@ -130,6 +160,9 @@ func (w *flowWorker) job(c *flow.Context, in limitedInput) (bool, error) {
 	err := inParallel("begin", "", 1, func(context.Context) error { return nil })
 	if err == nil {
 		err = inParallel("ask", askLimit, in.Asks, func(context.Context) error { return failOneIn(10) })
+	}
+	if err == nil && in.Sleep > 0 {
+		err = flow.Sleep(c, "sleep", in.Sleep)
 	}
 	if err == nil {
 		err = inParallel("work", workLimit, in.Works, w.workForAWhile)
