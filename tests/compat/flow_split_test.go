@@ -90,7 +90,7 @@ func startSplitFleet(t *testing.T, program string) *splitFleet {
 	return f
 }
 
-// ask returns the reply of an old process. Like drainNew, it first lets a second pass, so that no two passes have the same time.
+// ask returns the reply of an old process. Like drainNew, it first lets time pass, so that no two passes have the same time.
 func (f *splitFleet) ask(old *peer, command string) string {
 	require.NoError(f.t, f.set.Flush(f.t.Context()))
 	f.clock.Advance(time.Second)
@@ -105,7 +105,7 @@ func (f *splitFleet) doOld(command string) {
 }
 
 func (f *splitFleet) drainNew() {
-	f.clock.Advance(time.Second)
+	f.clock.Advance(5 * time.Second) // a sweep is due
 	_, err := f.engine.Drain(f.t.Context())
 	require.NoError(f.t, err)
 }
@@ -170,8 +170,10 @@ func testBothReleasesAdmit(f *splitFleet) {
 	f.requireStored("BUSY", 0, 0)
 
 	f.enqueue("other-1")
-	f.doOld("drain") // begins another grace period
+	f.doOld("drain")
 	f.requireExecutedBy("old", "other-1 charge")
+	f.clock.Advance(2 * splitGracePeriod)
+	f.drainNew() // finds that pass, and so begins another grace period
 	f.clock.Advance(splitGracePeriod - time.Minute)
 	f.drainNew()
 	f.requireStored("BUSY", 0, 0)
