@@ -28,10 +28,7 @@ const (
 	recheckRecords recordKind = "recheck_of" // a request that the next pass read the run of one holder
 )
 
-const (
-	maxKeysPerRead   = 1000
-	maxListedRecords = 10_000 // of each kind, for a Report
-)
+const maxKeysPerRead = 1000
 
 // id returns the _id of a record from its key and its ticket. With fewer parts, the result sorts before all IDs that begin with them.
 func (k recordKind) id(limit string, parts ...any) bson.D {
@@ -147,21 +144,6 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 		records = append(records, holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)})
 	}
 	return records, err
-}
-
-// listKeys returns the keys of the first records, with duplicates.
-func (rs recordStore) listKeys(ctx context.Context) (keys []string, hasMore bool, _ error) {
-	for _, kind := range []recordKind{holderRecords, startsRecords} {
-		records, err := rs.list(ctx, kind.from(rs.limit.ID), 0, maxListedRecords+1)
-		if err != nil {
-			return nil, false, err
-		}
-		for _, record := range records {
-			keys = append(keys, record.Key)
-		}
-		hasMore = hasMore || len(records) > maxListedRecords
-	}
-	return keys, hasMore, nil
 }
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.

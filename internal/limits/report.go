@@ -29,7 +29,7 @@ type Report struct {
 	// IsCapped means that counting stopped at MaxCountedRuns. The uncounted tickets may be older, and may have keys that Keys lacks.
 	IsCapped bool
 	Keys     []KeyUse // the keys that are in use or overridden; those with the most holders and waiting tickets come first
-	// HasMoreKeys means that the limit has too many keys to list. Keys still has those with overrides or counted waiting tickets.
+	// HasMoreKeys means that the limit has too many keys to list. Keys still has those with holders, overrides or counted waiting tickets.
 	HasMoreKeys bool
 	PassedAt    time.Time // the time of the latest pass, or zero if there was none; it can lag by 30 s, because not every pass stores it
 }
@@ -132,12 +132,16 @@ func (r *Report) listKeys(ctx context.Context, u *limitUsage, byKey map[string]U
 			byKey[key] = Use{}
 		}
 	}
-	keys, hasMore, err := u.records.listKeys(ctx)
-	if r.HasMoreKeys = hasMore; err != nil {
+	listed, listErr := u.records.list(ctx, startsRecords.from(r.Name), 0, maxKeysWithStarts+1)
+	if err := errors.Join(listErr, u.addRecordedHolders(ctx, holderRecords.from(r.Name))); err != nil {
 		return err
 	}
-	keys = u.takeUnreadKeys(slices.Concat(keys, wantedKeys, slices.Collect(maps.Keys(byKey)), slices.Collect(maps.Keys(u.byKey))))
-	if err := errors.Join(u.addRecordedHolders(ctx, keys), u.addRecordedStarts(ctx, keys)); err != nil {
+	r.HasMoreKeys = len(listed) > maxKeysWithStarts
+	keys := slices.Concat(wantedKeys, slices.Collect(maps.Keys(byKey)), slices.Collect(maps.Keys(u.byKey)))
+	for _, record := range listed {
+		keys = append(keys, record.Key)
+	}
+	if err := u.addRecordedStarts(ctx, u.takeUnreadKeys(keys)); err != nil {
 		return err
 	}
 	for key, used := range u.byKey {

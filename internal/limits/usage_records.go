@@ -3,6 +3,8 @@ package limits
 import (
 	"context"
 	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // This file adds the records of a split limit to a limitUsage. A pass reads only the records that its quotas need, for the keys that wait.
@@ -49,8 +51,10 @@ func (u *limitUsage) addRecordsToTotal(ctx context.Context) error {
 func (u *limitUsage) addRecordsOfKeys(ctx context.Context, keys []string) error {
 	keys = u.takeUnreadKeys(keys)
 	withConcurrency := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Concurrency <= 0 })
-	if err := u.addRecordedHolders(ctx, withConcurrency); err != nil {
-		return err
+	for some := range slices.Chunk(withConcurrency, maxKeysPerRead) {
+		if err := u.addRecordedHolders(ctx, holderRecords.ofKeys(u.limit.ID, some)); err != nil {
+			return err
+		}
 	}
 	return u.addRecordedStarts(ctx, keys)
 }
@@ -65,17 +69,12 @@ func (u *limitUsage) takeUnreadKeys(keys []string) (unread []string) {
 	return unread
 }
 
-func (u *limitUsage) addRecordedHolders(ctx context.Context, keys []string) error {
-	for keys := range slices.Chunk(keys, maxKeysPerRead) {
-		counts, err := u.records.countHolders(ctx, holderRecords.ofKeys(u.limit.ID, keys), "$key")
-		if err != nil {
-			return err
-		}
-		for key, n := range counts {
-			u.addToKey(key, quotaUsage{slotsHeld: n})
-		}
+func (u *limitUsage) addRecordedHolders(ctx context.Context, filter bson.D) error {
+	counts, err := u.records.countHolders(ctx, filter, "$key")
+	for key, n := range counts {
+		u.addToKey(key, quotaUsage{slotsHeld: n})
 	}
-	return nil
+	return err
 }
 
 func (u *limitUsage) addRecordedStarts(ctx context.Context, keys []string) error {

@@ -27,8 +27,8 @@ const (
 	fenceText                 = "this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit"
 )
 
-// keyQuota has a period in which the starts outlast two grace periods.
-var keyQuota = flow.Quota{Concurrency: 1, Rate: 2, Per: 100 * time.Hour}
+// keyQuota has a period in which the starts outlast all grace periods.
+var keyQuota = flow.Quota{Concurrency: 1, Rate: 2, Per: 200 * time.Hour}
 
 // TestMixedVersionsSplitLimit runs an engine of release 4 beside a current one, for which every limit is large enough to split.
 func TestMixedVersionsSplitLimit(t *testing.T) {
