@@ -17,7 +17,7 @@ import (
 // This file measures whether an admission costs more when a limit has more keys or holders.
 
 const (
-	// admissionInterval is long, so that the admissions pay for the same number of sweeps on any machine.
+	// admissionInterval is long, so that the counts include the sweeps, as in a limit with little traffic.
 	admissionInterval = 1500 * time.Millisecond
 	// admissionTimeout detects a wait even on a slow machine, because no start expires and no holder wakes for a day.
 	admissionTimeout = 30 * time.Second
