@@ -269,8 +269,15 @@ func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCur
 	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
-// Reader returns the executions collection, with the read concern of Load.
-func (f flowSupport) Reader(ctx context.Context) (*mongo.Collection, error) { return f.readerByID(ctx) }
+// LatestReader returns the executions collection, for reads that must not be older than an earlier Load or Commit. A driver never returns
+// to a former primary, but a new primary's majority snapshot can lag, so the read concern is local. Behind a router it is that of Load.
+func (f flowSupport) LatestReader(ctx context.Context) (*mongo.Collection, error) {
+	reader, err := f.readerByID(ctx)
+	if reader == f.executions.Collection {
+		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Local()))
+	}
+	return reader, err
+}
 
 // Nudge makes a timer of the execution due, if it exists and meets the conditions, and wakes a relay. It leaves the version unchanged.
 func (f flowSupport) Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error) {

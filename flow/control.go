@@ -105,7 +105,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	if err != nil {
 		return err
 	}
-	e.nudgeLimitsIfChanged(id, terminated.Tickets, nil, nil)
+	e.nudgeLimitsIfChanged(&terminated.Header, terminated.Tickets, nil, nil)
 	e.announceCancelOrTerminate(e.queue, terminated)
 	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
 	unread, _ := e.unreadSignals(ctx, terminated) // unread only feeds a warning, so ignore an error, which at worst overcounts the signals

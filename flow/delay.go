@@ -53,7 +53,7 @@ func (a *activation) resetToUnstarted() error {
 		return nil
 	})
 	_, err := a.runs.Commit(a.ctx, r, ch)
-	if a.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
+	if a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
 		a.announceFinishedRun(a.queue, r)
 	}
 	return err

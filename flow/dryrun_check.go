@@ -23,6 +23,7 @@ import (
 // For a suspended run, it is also a conflict if the replay stops at a call or a source of Select for which the run does not wait, as in
 // an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
 // added wait, or a removed wait for a child or a slot. A blocked run waits only for its retry, so its former waits may not be compared.
+// A step that waits for a slot must keep the limit and the key of its Ticket.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {

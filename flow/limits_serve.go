@@ -99,19 +99,19 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 		return nil
 	}
 	err := internalsOfStore(e.runs).CommitUnlessLeased(ctx, &r)
-	if e.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
+	if e.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
 		return nil
 	}
 	return err
 }
 
 // nudgeLimitsIfChanged nudges each limit whose tickets in a run differ between before and after, unless the commit certainly failed.
-func (q *queue) nudgeLimitsIfChanged(id string, before, after []ticket, commitErr error) {
+func (q *queue) nudgeLimitsIfChanged(h *mongostore.Header, before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return
 	}
 	if set, err := q.openLimits(); err == nil {
-		set.NudgeForChanges(id, before, after)
+		set.NudgeForChanges(h.ID, h.Version, before, after)
 	}
 }
 

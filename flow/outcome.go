@@ -98,7 +98,7 @@ func (a *activation) commitOutcome(o outcome) error {
 			return err
 		}
 		err = a.commitShrinkingIfTooLarge(ctx, &r, ch)
-		a.nudgeLimitsIfChanged(r.ID, a.view.run.Tickets, r.Tickets, err)
+		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
 			a.afterCommit(&r, finished, o)

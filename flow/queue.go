@@ -65,7 +65,7 @@ func (q *queue) updateInto(
 		return r.applyExternalChange(func() error { return change(r, ch) })
 	})
 	if !res.Deduplicated {
-		q.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err)
+		q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
 	}
 	return err
 }

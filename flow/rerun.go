@@ -157,9 +157,12 @@ func (r *run) clearSignalStartFlags() {
 	}
 }
 
-// recordLastSignalAtRestart saves the last signal's number as a generation begins, so that signalsOfNextRun can recognize newer ones.
+// recordLastSignalAtRestart saves the number of the last signal from SignalWithStart as a run begins, so that signalsOfNextRun can
+// recognize newer ones. Later ordinary signals do not count, or a reply to each failed run could make the next one start over too.
 func (r *run) recordLastSignalAtRestart() {
-	if slices.ContainsFunc(r.Signals, isDecodableStartSignal) {
-		r.SignalsBefore = r.LastSignal
+	for _, s := range r.Signals {
+		if isDecodableStartSignal(s) {
+			r.SignalsBefore = s.Number
+		}
 	}
 }

@@ -80,7 +80,7 @@ func (a *activation) requeueForSlot() error {
 	own.MayHaveBegun = true
 	r.enqueue(own)
 	_, err := a.runs.Commit(a.ctx, r, mongostore.Changes{Acks: []mongostore.Entry{a.event}})
-	a.nudgeLimitsIfChanged(r.ID, before, r.Tickets, err)
+	a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
 	return err
 }
 

@@ -123,7 +123,7 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 			r.recordNoWaitingStepBegan(1)
 		}
 		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
-		if a.nudgeLimitsIfChanged(r.ID, v.run.Tickets, r.Tickets, err); err == nil {
+		if a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err); err == nil {
 			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
 			return nil
 		}

@@ -53,7 +53,7 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
 // NudgeForChanges nudges each limit whose tickets in a run differ between before and after, and names the tickets that were released.
-func (n *nudger) NudgeForChanges(run string, before, after []runformat.IssuedTicket) {
+func (n *nudger) NudgeForChanges(run string, version int64, before, after []runformat.IssuedTicket) {
 	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
 	for _, t := range after {
 		isChanged[t], isKept[t.ID] = true, true
@@ -62,7 +62,7 @@ func (n *nudger) NudgeForChanges(run string, before, after []runformat.IssuedTic
 	for _, t := range before {
 		isChanged[t] = !isChanged[t]
 		if s := n.stateOfLimitLocked(t.Limit); !t.IsWaiting() && !isKept[t.ID] {
-			s.released = append(s.released, holder{Ticket: t.ID, Run: run, Key: t.Key})
+			s.released = append(s.released, holder{Ticket: t.ID, Run: run, Key: t.Key, Version: version})
 		}
 	}
 	n.mu.Unlock()

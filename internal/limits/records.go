@@ -68,7 +68,8 @@ func upsertRecord(id, update bson.D) mongo.WriteModel {
 
 func (k recordKind) upserts(limit string, holders []holder) (writes []mongo.WriteModel) {
 	for _, h := range holders {
-		writes = append(writes, upsertRecord(k.id(limit, h.Key, h.Ticket), rawbson.Op("$set", rawbson.Op("run", h.Run))))
+		fields := bson.D{{Key: "run", Value: h.Run}, {Key: "run_version", Value: h.Version}}
+		writes = append(writes, upsertRecord(k.id(limit, h.Key, h.Ticket), rawbson.Op("$set", fields)))
 	}
 	return writes
 }
@@ -108,8 +109,7 @@ func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error
 
 // recordStore reads the records of a loaded limit. Unless the limit is split, it finds none and sends no command.
 //
-// No read misses the record of an entry that had left the loaded document. The driver sends it to the primary that returned the document
-// or to a later one, and behind a router it is linearizable.
+// No read misses the record of an entry that had left the loaded document; see LatestReader.
 type recordStore struct {
 	set      *Set
 	limit    *limitState
@@ -122,7 +122,7 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 	}
 	ctx, cancel := rs.set.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	reader, err := internalsOf(rs.set.limitStore).Reader(ctx)
+	reader, err := internalsOf(rs.set.limitStore).LatestReader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -138,10 +138,12 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (records []holder, _ error) {
 	op := rawbson.Op
 	docs, err := rs.aggregate(ctx, filter,
-		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run")))
+		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run", "run_version")))
 	for _, doc := range docs {
 		key, ticket := rawbson.LookupNested(doc, "_id", "key"), rawbson.LookupNested(doc, "_id", "ticket")
-		records = append(records, holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)})
+		h := holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)}
+		h.Version, _ = rawbson.WholeNumber(doc.Lookup("run_version"))
+		records = append(records, h)
 	}
 	return records, err
 }
@@ -186,7 +188,7 @@ func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Ra
 	stamp, _ := rawbson.WholeNumber(rawbson.LookupNested(record, "starts", "stamp"))
 	l.Stamp = max(l.Stamp, stamp) // a rebuilt document can have a lower stamp, with which no move could replace the record
 	var stored startCountsByTime
-	if json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(record, "starts", "counts"))), &stored) != nil {
+	if json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(record, "starts", "counts"))), &stored) != nil || len(stored) == 0 {
 		reason := fmt.Sprintf("of key %q are unreadable, so its rate counts as used up for one period", key)
 		rs.set.cfg.OnDamaged(&mongostore.DamagedError{ExecutionID: l.ID, Field: "starts", Reason: reason})
 		stored = startCountsByTime{{math.MaxInt64, int64(l.quotaOfKey(key).Rate)}} // compacted moves that time back to now

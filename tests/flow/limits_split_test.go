@@ -229,6 +229,7 @@ func TestSplitLimitExaminesOnlyTheRecordsThatItNeeds(t *testing.T) {
 			commands := append(commandsTo(rec, "aggregate "+limitsCollection), commandsTo(rec, "delete "+limitsCollection)...)
 			require.NotEmpty(t, commands)
 			for _, command := range commands {
+				require.NotEqual(t, `"majority"`, command.Lookup("readConcern", "level").String(), "that snapshot can lag on a new primary")
 				cost := mongotest.Explain(t, f.client.Database(f.db), command)
 				require.False(t, cost.CollectionScan(), "%s", command)
 				require.LessOrEqual(t, max(cost.KeysExamined, cost.DocsExamined), n, "%s", command)

@@ -17,7 +17,7 @@ type LimitSupport[Store any] interface {
 	Executions() *mongox.DurableCollection
 	Find(ctx context.Context, q document.Query) ([]bson.Raw, error)
 	FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error)
-	Reader(ctx context.Context) (*mongo.Collection, error)
+	LatestReader(ctx context.Context) (*mongo.Collection, error)
 	CommitUnlessLeased(ctx context.Context, run any) error
 	Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error)
 	InstallFlusher(f Flusher) Flusher
