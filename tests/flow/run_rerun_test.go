@@ -201,7 +201,7 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 				f.drain(e)
 				require.NoError(t, test.stop(f, e))
 				f.clock.RunUntilIdle(t, e)
-				require.ElementsMatch(t, test.want[:len(test.want)-1], handled.all(), "only the failed run starts over")
+				require.Empty(t, handled.all())
 
 				signalWithStart(f, w, "b")
 				f.clock.RunUntilIdle(t, e)
