@@ -252,12 +252,16 @@ func TestBusCrashes(t *testing.T) {
 // requireUnstartedNotCharged crashes a bus that holds prefetched leases. Their deliveries must then
 // survive maxAttempts-1 errors.
 func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
-	ids := jobIDs("job", 12)
-	b.enqueue(t, "h", "", ids...)
-	opts := outbox.SubscribeOptions{MaxAttempts: maxAttempts}
-	m, slow := b.newCrashableStore(t), newSlowdown()
-	slow.BeforeBlocking = m.Crash
-	require.True(t, b.drainUntilCrash(t, m, slow.bus(t, m.Store, stopAtOnce, opts)))
+	opts, m := outbox.SubscribeOptions{MaxAttempts: maxAttempts}, b.newCrashableStore(t)
+	var ids []string
+	var slow *slowdown
+	for round, hasCrashed := 0, false; !hasCrashed; round++ { // on a busy machine, handlers can seem too slow for prefetching
+		require.Less(t, round, 20, "the bus never prefetched")
+		ids, slow = jobIDs(fmt.Sprintf("round%d-job", round), 12), newSlowdown()
+		b.enqueue(t, "h", "", ids...)
+		slow.BeforeBlocking = m.Crash
+		hasCrashed = b.drainUntilCrash(t, m, slow.bus(t, m.Store, stopAtOnce, opts))
+	}
 
 	var calls, delivered recorder
 	drain(t, busWith(t, b.store, outbox.BusConfig{}, opts, func(ctx context.Context, e outbox.Event[placed]) error {
