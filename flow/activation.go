@@ -3,7 +3,6 @@ package flow
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -138,32 +137,6 @@ func (q *queue) ackObsoleteEvent(ctx context.Context, r *run, event mongostore.O
 	r.setCleanVersion(r.isClean())
 	_, err := q.runs.Commit(ctx, r, mongostore.Changes{Acks: []mongostore.Entry{event}})
 	return err
-}
-
-func (a *activation) isWorkflowRegistered() bool {
-	return a.workflowsByName[a.initial.DefinitionID] != nil
-}
-
-// execute calls the run's function in a new goroutine, and waits until it has returned or stopped.
-func (a *activation) execute() (o outcome) {
-	if !a.isWorkflowRegistered() {
-		a.Fail(&bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true})
-		return o
-	}
-	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.clean.beganClean, a.initial.InheritedCancel)}}
-	var wg sync.WaitGroup
-	var returned bool
-	wg.Go(func() {
-		growStack()
-		returned = root.runBranch(func() {
-			result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
-			root.checkVersionOnFirstCall()
-			o = root.newOutcome(result, err)
-		})
-	})
-	wg.Wait()
-	o.returned = returned
-	return o
 }
 
 // locked calls fn with stateMu held.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -90,10 +91,9 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, toStorableText(err.Error()), false
 	s.state.MustFinish = s.IgnoreCancel
 	a.attempts.noteFailure(s)
-	isExhausted := s.MaxAttempts > 0 && try.number >= s.MaxAttempts
-	if panicked := try.userCallsInProgress > 0; !panicked && (isExhausted || s.hasUnusableResult || runner.IsPermanent(err)) {
+	if try.isFinalFailure(err) {
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number}
-		cp.StreamAttempt = try.streamAttemptID
+		cp.StreamAttempt, cp.Role = try.streamAttemptID, s.role
 		return c.storeOrQueueCheckpoint(s, c.stampCheckpoint(cp, s.state.Since))
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
@@ -103,6 +103,18 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	c.cancelGuard.attemptFailed()
 	a.calls.setPending(s.checkpointName, s.state)
 	return nil
+}
+
+// isFinalFailure reports whether err, as Options.Interceptor has returned it, ends the step's retries.
+func (t *attempt) isFinalFailure(err error) bool {
+	switch panicked := t.userCallsInProgress > 0; {
+	case panicked, t.role == runformat.UndoRole:
+		return false
+	case t.role == runformat.ActionRole: // an interceptor cannot know that the action has had no effect
+		return runner.IsPermanent(t.err)
+	}
+	isExhausted := t.MaxAttempts > 0 && t.number >= t.MaxAttempts
+	return isExhausted || t.hasUnusableResult || runner.IsPermanent(err)
 }
 
 var errNoResult = errors.New("the step did not return: it panicked, or Options.Interceptor did not call next")
@@ -121,16 +133,25 @@ func (t *attempt) callThroughInterceptor() error {
 	if a.opts.Interceptor == nil {
 		return t.call(ctx)
 	}
-	r := a.initial
-	info := StepInfo{RunID: r.ID, Workflow: r.DefinitionID, Step: t.name, Attempt: t.number, Carried: maps.Clone(r.Carried)}
+	info := a.newStepInfo(t.name, t.number)
+	info.Action, info.Undo = t.action, t.role == runformat.UndoRole
 	t.userCallsInProgress++
 	err := a.opts.Interceptor(ctx, info, t.call)
 	t.userCallsInProgress--
 	return cmp.Or(err, t.err, errNoResult)
 }
 
+func (a *activation) newStepInfo(step string, attempt int) StepInfo {
+	r := a.initial
+	return StepInfo{RunID: r.ID, Workflow: r.DefinitionID, Step: step, Attempt: attempt, Carried: maps.Clone(r.Carried)}
+}
+
 func (t *attempt) withStepID(ctx context.Context) context.Context {
-	return context.WithValue(ctx, stepContextKey{}, stepID{t.branch.activation.generationID(), t.name})
+	id := stepID{t.branch.activation.generationID(), t.name}
+	if t.role == runformat.UndoRole {
+		id.name += "\x00" // no valid name has a NUL, so a step named "undo charge" has another idempotency key
+	}
+	return context.WithValue(ctx, stepContextKey{}, id)
 }
 
 func (t *attempt) call(ctx context.Context) error {
@@ -168,5 +189,6 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 		return nil, err
 	}
 	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttemptID}
+	cp.Role = t.role
 	return t.branch.stampCheckpoint(cp, t.state.Since), nil
 }

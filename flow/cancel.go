@@ -34,7 +34,8 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 	state.Cancelled = true
 	a.calls.setPending(name, state)
 	c.saveOrYield(func(r *run) bool { return r.Calls[name].Cancelled })
-	return c.storeCheckpoint(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts}, state.Since))
+	cp := &checkpoint{Name: name, Kind: runlog.KindCancelled, Attempts: state.Attempts, Role: state.Role}
+	return c.storeCheckpoint(c.stampCheckpoint(cp, state.Since))
 }
 
 // withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.

@@ -39,7 +39,7 @@ func (g *cancelGuard) gotNewCheckpoint() { g.mayCancelStep = true }
 // lostInsertRace forbids cancelling the next step: another process stored this call's checkpoint first, and may be executing that step.
 func (g *cancelGuard) lostInsertRace() { g.mayCancelStep = false }
 
-// storedValueWithoutEffect undoes gotNewCheckpoint for a call of Version or Map; before is the guard from before that call. A deploy may
+// storedValueWithoutEffect undoes gotNewCheckpoint for a call such as Version; before is the guard from before that call. A deploy may
 // have added the call. A process with older code may then have begun the next step and crashed, without ever storing this checkpoint.
 func (g *cancelGuard) storedValueWithoutEffect(before cancelGuard) {
 	g.mayCancelStep = g.mayCancelStep && before.mayCancelStep
@@ -52,6 +52,7 @@ func (g *cancelGuard) attemptFailed() { g.mayCancelStep = true }
 func (g *cancelGuard) foundInterruptedAttempt() { g.mayCancelStep = false }
 
 // foundStepWaiting allows cancelling a step that is in a backoff or waits for a slot, because no process attempts a step while it waits.
+// The same holds for an action without a record.
 func (g *cancelGuard) foundStepWaiting() { g.mayCancelStep = true }
 
 // reachedPipelinedStep records that the next step has MayRepeatAfterCrash and no checkpoint. If a crashed process may have executed this

@@ -35,6 +35,7 @@ type branchState struct {
 	pipelinedStepCount int                           // the number of steps with MayRepeatAfterCrash so far, including replayed ones
 	signalWaitCounts   map[string]int                // the number of waits so far, by signal name
 	resumableFailures  map[*StepError]stepOrChildRef // the failed calls that Resume may retry; the branch's next call clears the map
+	passedActions      []string                      // the successful actions since the last Keep; a new branch inherits none
 }
 
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.

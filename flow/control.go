@@ -14,13 +14,13 @@ import (
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
 
 // Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so
-// that the function can undo its effects; see also StepOptions.IgnoreCancel. An executing run notices the request within
+// that the function can clean up. If it returns an error, the engine undoes its open actions. An executing run notices the request within
 // about a second. If the function makes no call after that, the run finishes normally. A second Cancel changes nothing.
 // If the function ignores ErrCancelled, the run continues, and ContinueAsNew ends the cancellation with a warning. Use Terminate then.
 //
 // A running step is interrupted only if it is StepOptions.Interruptible. A step that a crashed process may have begun is attempted
 // again first. With StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function,
-// the cancellation waits until the replay has reached the stored results; see docs/design.md#cancellation. The children of
+// the cancellation may wait until the replay has reached the stored results; see docs/design.md#cancellation. The children of
 // StartChild are cancelled too, but not those of RunChild.
 //
 // A run that is still delayed by StartOptions.At, or has never had the slot of its StartOptions.Ticket, is CANCELLED at once, and
@@ -84,7 +84,7 @@ func validateIDAndContext(ctx context.Context, id string) (context.Context, erro
 // Terminate makes a run FAILED at once, with reason as its error. The function gets no chance to compensate. A
 // running step is interrupted only if it is StepOptions.Interruptible, and the run may begin further steps for up to a second.
 // A child notifies its parent, and a run frees its slots, once its running steps have returned. The run's children from
-// StartChild are cancelled, so they do compensate.
+// StartChild are cancelled, so they do compensate. The run's own open actions are logged, and not undone.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
@@ -110,6 +110,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
 	unread, _ := e.unreadSignals(ctx, terminated) // unread only feeds a warning, so ignore an error, which at worst overcounts the signals
 	e.warnOfUnreadSignals(terminated, unread)
+	e.warnOfOpenActions(ctx, terminated)
 	return nil
 }
 

@@ -16,10 +16,10 @@ func (r *run) startDeadline(from time.Time) {
 	}
 }
 
-// pendingDeadline returns when the run times out, or zero if it has no deadline or is cancelled already. An attached child enforces its
+// pendingDeadline returns when the run times out, or zero if it has no deadline, is cancelled or is undoing. An attached child enforces its
 // parent's deadline too. The parent would need a free worker to cancel the child, and its children may be occupying all workers.
 func (r *run) pendingDeadline() time.Time {
-	if r.Cancel {
+	if r.Cancel || r.IsUndoing() {
 		return time.Time{}
 	}
 	return wait.EarlierDeadline(r.Deadline, r.Parent.Deadline)

@@ -10,6 +10,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
 )
 
 // Description is the stored state of a run.
@@ -38,6 +39,20 @@ type Description struct {
 	DeadLetter string
 	// Items are the latest 100 items of the run's stream, oldest first. Unlike Engine.Stream, Describe does not wait for more.
 	Items []Item
+	// Actions are the actions that have begun since the run started or last continued as new, oldest first.
+	Actions []ActionInfo
+	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
+	// and had begun, but the function returned without reaching it. Check whether its effect needs undoing. ContinueAsNew keeps the list.
+	UnreachedPayments []string
+}
+
+// ActionInfo describes a call of Action.Do.
+type ActionInfo struct {
+	// Step is the name that was passed to Do, and Action the one that was passed to RegisterAction.
+	Step, Action string
+	// State is "open" if the action has or may have had its effect, and "failed" if it has had none. An open action becomes "kept"
+	// through Keep or the run's success, or else "undoing" while its undo is pending, and then "undone". After Terminate it is "open".
+	State string
 }
 
 // Attempt is one try of a step.
@@ -67,8 +82,9 @@ type RejectedSignal struct {
 type Checkpoint struct {
 	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
 	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>",
-	// "map <name>" for the start of a Map, or "version".
-	// Kind is "result", "error", "signal", "timeout" or "cancelled". Error is the text of the last error, if Kind is "error".
+	// "map <name>" for the start of a Map, or "version". An action has "action <name>" with its input, then "step <name>", and perhaps
+	// "undo <name>". "keep <name>" lists the steps that a Keep has kept, and is named after the last.
+	// Kind is "result", "error", "signal", "timeout", "cancelled", "action" or "keep". Error is the text of the last error, for "error".
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
 	Attempts int
@@ -82,7 +98,7 @@ type Checkpoint struct {
 	data   payload
 }
 
-// Decode decodes a step's or child's result, or a signal's payload, into v.
+// Decode decodes a step's or child's result, an action's input, or a signal's payload, into v.
 // Returns ErrDamaged if the checkpoint has no value or the value does not decode.
 func (c Checkpoint) Decode(v any) error {
 	if err := c.engine.decode(c.data, v); err != nil {
@@ -122,7 +138,10 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if err != nil {
 		return nil, err
 	}
-	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt()}
+	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), UnreachedPayments: slices.Sorted(maps.Keys(r.UnreachedPayments))}
+	for _, action := range runlog.NewHistory(r.generationID(), checkpoints).Actions(r.Status, &r.GenerationState) {
+		d.Actions = append(d.Actions, ActionInfo(action))
+	}
 	for _, attempt := range r.FailedAttempts {
 		d.FailedAttempts = append(d.FailedAttempts, Attempt(attempt))
 	}

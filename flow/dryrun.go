@@ -20,6 +20,9 @@ type dryRunner struct {
 	activation *activation
 	current    *dryRun     // nil unless this activation is itself a dry run
 	cancelPlan *cancelPlan // nil unless the run was cancelled before the activation began
+
+	hasMetAction    bool // one of the dry runs has called Action.Do
+	hasMetExtraCall bool // the cancelPlan has classified a call as an extra call; guarded by activation.stateMu
 }
 
 // isActive reports whether this activation is a dry run.
@@ -100,6 +103,9 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	*d.dryRuns.current = dryRun{} // after a timeout or an abort the workflow may still be running, and must not change the maps in result
 	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
 	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
+	for _, s := range result.stepsByName {
+		dr.hasMetAction = dr.hasMetAction || s.role == runformat.ActionRole
+	}
 	return result
 }
 

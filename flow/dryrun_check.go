@@ -23,7 +23,8 @@ import (
 // For a suspended run, it is also a conflict if the replay stops at a call or a source of Select for which the run does not wait, as in
 // an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
 // added wait, or a removed wait for a child or a slot. A blocked run waits only for its retry, so its former waits may not be compared.
-// A step that waits for a slot must keep the limit and the key of its Ticket.
+// A step that waits for a slot must keep the limit and the key of its Ticket. Each open action must be registered. For a run that is
+// undoing its actions, nothing else is checked, because its function is never called again.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
@@ -59,6 +60,9 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	a := e.newActivation(ctx)
 	if err := a.loadForReplayCheck(id); err != nil {
 		return replayReport{}, err
+	}
+	if a.initial.IsUndoing() {
+		return replayReport{id: a.generationID(), failure: a.checkRegistrations()}, nil
 	}
 	d := a.dryRuns.runDry(dryRunOptions{abort: ctx.Done()})
 	report := replayReport{id: a.generationID(), failure: d.activationFailure, stoppedAt: d.stoppedAt}
@@ -113,10 +117,7 @@ func (a *activation) loadForReplayCheck(id string) error {
 		if err != nil {
 			return err
 		}
-		a.history = &runlog.History{ID: a.generationID()}
-		for _, cp := range checkpoints {
-			a.history.Add(cp)
-		}
+		a.history = runlog.NewHistory(a.generationID(), checkpoints)
 	}
 }
 

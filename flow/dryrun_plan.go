@@ -14,6 +14,7 @@ type cancelPlan struct {
 	callsToReach branchPathsByCall // the calls that the function must reach before it is cancelled
 	guessed      branchPathsByCall // the calls whose results the dry run had to guess
 	extraCallAllowance
+	forbidsPayments bool // the dry run has missed a checkpoint, but no payment
 }
 
 // extraCallAllowance says which extra calls a cancelled run may make. An extra call executes in spite of the cancellation, because a wrong
@@ -37,25 +38,36 @@ const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAn
 
 // planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
 func (dr *dryRunner) planIfCancelled() {
-	if a := dr.activation; a.initial.Cancel && a.position.unreachedCount() > 0 {
+	if a := dr.activation; a.initial.Cancel && !a.initial.IsUndoing() && a.position.unreachedCount() > 0 {
 		dr.cancelPlan = dr.planCancellation()
 	}
 }
 
 func (dr *dryRunner) planCancellation() *cancelPlan {
-	// Unless the code has changed, the first dry run reaches every checkpoint without a guess.
-	d := dr.runDry(dryRunOptions{})
-	if d.unreachedCount == 0 {
-		return &cancelPlan{callsToReach: d.reached}
+	if dr.reachesAllToUndo(dryRun{}) {
+		return &cancelPlan{}
 	}
-	if d = dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls}); d.unreachedCount > 0 && len(d.guessed) > 0 {
+	// Unless the code has changed, the first dry run reaches every checkpoint without a guess.
+	exact := dr.runDry(dryRunOptions{})
+	if exact.unreachedCount == 0 {
+		return &cancelPlan{callsToReach: exact.reached}
+	}
+	d := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls})
+	if d.unreachedCount > 0 && len(d.guessed) > 0 {
 		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
 		if other.unreachedCount < d.unreachedCount || other.unreachedCount == d.unreachedCount && d.endedInFailure {
 			d = other
 		}
 	}
+	if dr.reachesAllToUndo(exact) { // checked only now, because a guess may have led to the function's first action
+		return &cancelPlan{callsToReach: exact.reached}
+	}
 	dr.blockIfChildHidesCheckpoints(d)
 	l := &cancelPlan{callsToReach: dr.reachedCallsExceptMovedSteps(d), guessed: d.guessed}
+	if dr.reachesAllToUndo(d) {
+		return l
+	}
+	l.forbidsPayments = d.unreachedCount > 0 && !dr.missesPayment(d)
 	if newer, hasUnreached := countNewerThanUnreached(dr.activation.history.All(), d.reached); hasUnreached && len(d.guessed) > 0 {
 		l.extraCallAllowance = dr.chooseExtraCalls(d, newer)
 	}
@@ -179,7 +191,7 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	var isKnown bool
 	a.locked(func() {
 		if l := dr.cancelPlan; l != nil && !l.isOutdated(a.history) {
-			isKnown, precedes = true, c.hasYetToReachAnyLocked(l.callsToReach) || l.mayHaveCheckpointAheadLocked(c, name)
+			isKnown, precedes = true, c.hasYetToReachAnyLocked(l.callsToReach) || dr.noteIfExtraCallLocked(c, name)
 		}
 	})
 	if !isKnown {

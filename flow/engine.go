@@ -46,7 +46,8 @@ type Options struct {
 	StuckAfter time.Duration
 	// Interceptor, if not nil, wraps each attempt of a step, but never a replay. It is called concurrently, and
 	// must call next once and wait for it. It may wrap the error of next, but cannot turn a failure into a success
-	// or a success into a failure. If it returns without calling next, the attempt has failed.
+	// or a success into a failure. If it returns without calling next, the attempt has failed. It also wraps
+	// actions and their undos, and is called after Keep; see StepInfo.
 	Interceptor func(ctx context.Context, step StepInfo, next func(context.Context) error) error
 	// OnFinish, if not nil, is called after this engine has finished a run, also by Cancel or Terminate. It is meant for
 	// metrics: a crash or a lost reply can skip the call, and a run that is resumed finishes again. OnFinish is called
@@ -76,9 +77,11 @@ type Engine struct {
 	limitServer      *limits.Server
 
 	mu                  sync.Mutex
-	isRunningOrDraining bool                    // Run or Drain is in progress
-	workflowsByName     map[string]workflowFunc // cannot change while isRunningOrDraining, so activations read it without mu
-	schedules           []*schedule             // cannot change while isRunningOrDraining either
+	isRunningOrDraining bool // Run or Drain is in progress
+	// These three cannot change while isRunningOrDraining, so activations read them without mu.
+	workflowsByName map[string]workflowFunc
+	actionsByName   map[string]*registeredAction
+	schedules       []*schedule
 
 	timeSlice            time.Duration
 	pipelineDelay        time.Duration

@@ -20,11 +20,13 @@ type outcome struct {
 	value           payload // the result, or the input of the next generation
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
+
+	unreachedPayments []string
 }
 
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
-	o := outcome{value: value, sawCancel: c.sawCancel}
+	o := outcome{value: value, sawCancel: c.sawCancel, unreachedPayments: c.activation.unreachedPayments()}
 	switch _, continues := err.(*continueAsNewError); {
 	case continues:
 	case err == nil:
@@ -103,8 +105,8 @@ func (a *activation) commitOutcome(o outcome) error {
 		case err == nil:
 			a.afterCommit(&r, finished, o)
 			return nil
-		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done:
-			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
+		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && !a.history.HasActions(): // a failure would need undos
+			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error()), unreachedPayments: o.unreachedPayments}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
@@ -125,6 +127,9 @@ func (a *activation) commitOutcome(o outcome) error {
 // finished is nil unless the run has ended. It differs from r if the run starts over.
 func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Changes, o outcome, bug *bugError) (finished *run, _ error) {
 	isDue, isClean := a.applyFinalProgress(r, o, bug)
+	if bug == nil && o.returned && !r.IsUndoing() {
+		r.setUnreachedPayments(o.unreachedPayments)
+	}
 	switch {
 	case bug == nil && o.returned && o.status != "":
 		return a.finishOrStartOver(ctx, r, ch, o)
@@ -213,9 +218,11 @@ func (a *activation) blockedState(bug *bugError) callState {
 }
 
 func (a *activation) afterCommit(r, finished *run, o outcome) {
+	a.logUnreachedPayments(o.unreachedPayments)
 	if finished != nil {
 		a.warnOfUnreadSignals(finished, finished.Signals)
-		if unreached := a.position.unreachedCount(); unreached > 0 && finished.Cancel && finished.Status != runformat.Done {
+		unreached := a.position.unreachedCount()
+		if unreached > 0 && finished.Cancel && finished.Status != runformat.Done && !a.history.HasActions() {
 			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 				"run", r.ID, "unreached", unreached)
 		}

@@ -35,7 +35,7 @@ func unpackPayload(p payload) payload {
 
 // packPayloads switches the inputs and the result from an escaped JSON string to base64, where that saves space.
 func (r *run) packPayloads() (changed bool) {
-	for _, p := range []*payload{&r.Input, &r.FirstInput, &r.Result} {
+	for _, p := range []*payload{&r.Input, &r.FirstInput, &r.Result, &r.Undoing.Result} {
 		if isSmallerWhenPacked(*p) {
 			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
 		}

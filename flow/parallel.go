@@ -78,7 +78,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // newBranch returns a Context for the branch with the given index in the Parallel, ForEach or Map that c is executing.
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
-	inherited.signalWaitCounts, inherited.resumableFailures = maps.Clone(c.signalWaitCounts), nil
+	inherited.signalWaitCounts, inherited.resumableFailures, inherited.passedActions = maps.Clone(c.signalWaitCounts), nil, nil
 	path := slices.Concat(c.path, branchPath{{c.parallelCallCount, index}})
 	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
@@ -101,6 +101,7 @@ func (s *branchState) join(branch branchState) {
 	s.cancelGuard.joinedBranch(branch.cancelGuard)
 	s.pipelinedStepCount = max(s.pipelinedStepCount, branch.pipelinedStepCount)
 	s.sawCancel = s.sawCancel || branch.sawCancel
+	s.passedActions = append(s.passedActions, branch.passedActions...)
 	for name, waits := range branch.signalWaitCounts {
 		s.signalWaitCounts = withKey(s.signalWaitCounts, name, max(s.signalWaitCounts[name], waits))
 	}

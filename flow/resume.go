@@ -36,7 +36,8 @@ func (r *run) failedCalls() []stepOrChildRef {
 // call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
 // Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
 // A reopened run with a StartOptions.Ticket waits for a new slot. A reopened run's StartOptions.Timeout restarts, unless the timeout may
-// already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, Resume returns ErrFinished too.
+// already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, or found an action open,
+// Resume returns ErrFinished too.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {

@@ -11,6 +11,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
 		a.attempts.noteFailingStep(s)
 	}
+	s.state.Role = s.role
 	defer c.setRetriesPastTimeSlice(false)
 	defer c.recordStepIfBranchStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
@@ -22,7 +23,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		}
 		isBackingOff := a.now().Before(s.state.Until)
 		t := a.tickets.ticketOf(r, s)
-		if isBackingOff || a.tickets.provesStepHasNotBegun(t, s) {
+		if isBackingOff || s.needsRecord() || a.tickets.provesStepHasNotBegun(t, s) {
 			c.cancelGuard.foundStepWaiting()
 		} else if s.state.Interrupted {
 			c.cancelGuard.foundInterruptedAttempt()
@@ -41,7 +42,10 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		// Only failing steps are left after the time slice. Park, so that the run is suspended and does not occupy a worker throughout an outage.
 		case c.retriesPastTimeSlice && a.branches.areAllOnlyRetrying():
 			c.awaitBackoff(s, changed, a.now().Add(maxBackoffInMemory))
-		case c.mayBeginStepOrChild(changed):
+		case !c.mayBeginStepOrChild(changed):
+		case s.needsRecord():
+			c.recordAction(s)
+		default:
 			if cp := c.attemptStep(s, t); cp != nil {
 				return cp
 			}
@@ -62,7 +66,7 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	call := a.calls.byName[s.checkpointName]
-	call.Since, call.Interrupted = s.state.Since, s.state.Interrupted
+	call.Since, call.Interrupted, call.Role = s.state.Since, s.state.Interrupted, s.role
 	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // a crashed process may have completed the step without storing it
 		call.Interrupted = true
 		a.clean.notePossibleCrashedAttemptLocked()

@@ -150,7 +150,7 @@ func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status, r.Outcome, r.ActivePath = status, message, ""
 	r.Calls, r.Blocked, r.FailedSteps, r.Failure = r.callsKeptWhenFinished(), callState{}, nil, runformat.Failure{}
-	r.Failing = runformat.Failing{}
+	r.Failing, r.Undoing = runformat.Failing{}, runformat.Undoing{}
 	r.dropTickets(ticket.IsWaiting)
 	if r.ParentID != "" {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})

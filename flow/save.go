@@ -13,6 +13,7 @@ import (
 func (a *activation) applyProgressLocked(r *run) {
 	a.signals.applyLocked(r)
 	a.applyCancelReceiptLocked(r)
+	a.dryRuns.applyLocked(r)
 	a.tickets.applyLocked(r)
 	a.maps.applyLocked(r)
 	a.children.applyLocked(r)

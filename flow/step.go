@@ -24,6 +24,7 @@ type StepOptions struct {
 	Backoff func(attempt int) time.Duration
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
 	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
+	// A deploy can hide such a step from the function, so prefer RegisterAction. See Description.UnreachedPayments.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
 	// That takes up to about a second, or no time if this engine made the request. The engine still waits for the step and keeps its
@@ -68,6 +69,13 @@ type StepInfo struct {
 	Attempt int
 	// Carried is what Config.Carry returned when Start was called for the run or for its oldest ancestor. It may be nil.
 	Carried map[string]string
+	// Action is the registered name, if the attempt belongs to an action.
+	Action string
+	// Undo means that the attempt undoes the action. Step is then "undo <step>".
+	Undo bool
+	// Kept is set only if the call reports a Keep instead of an attempt, and holds the names of the kept steps. Step is then
+	// "keep <last step>", next does nothing, and an error is ignored. A crash or the end of an activation can skip the report.
+	Kept []string
 }
 
 // Step calls fn until it succeeds, stores its result, and returns the result as decoded from the checkpoint. A
@@ -142,7 +150,7 @@ type stepID struct {
 	name string
 }
 
-// step is a call of Step, Do or Transaction.
+// step is a call of Step, Do, Transaction or Action.Do, or the undo of an action.
 type step struct {
 	StepOptions
 	name, checkpointName string
@@ -150,6 +158,10 @@ type step struct {
 	isTransaction        bool
 	state                callState
 	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
+
+	role        runformat.StepRole
+	action      string                  // the registered name, for an action or its undo
+	encodeInput func() (payload, error) // nil unless the step is an action that has no record yet
 }
 
 func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
@@ -163,10 +175,20 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	if s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction && s.Ticket == (Ticket{}); s.MayRepeatAfterCrash {
 		c.pipelinedStepCount++
 	}
+	if s.role = runformat.PlainRole; own.IgnoreCancel {
+		s.role = runformat.PaymentRole
+	}
+	return c.replayOrExecuteStep(s)
+}
+
+func (c *Context) replayOrExecuteStep(s *step) (*checkpoint, error) {
+	a := c.activation
+	c.blockIfRoleChanged(s)
 	c.ignoresCancel = s.IgnoreCancel
 	a.dryRuns.noteStep(s)
 	var cp *checkpoint
 	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
+		a.dryRuns.blockGuessedPayment(c, s)
 		cp = c.retryUntilStored(s)
 	}
 	return cp, c.noteResumableFailure(c.deliverCheckpointError(cp, s.name), stepOrChildRef{Step: s.name})

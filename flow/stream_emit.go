@@ -86,7 +86,12 @@ func (a *activation) closeStream(o outcome) error {
 	if err := a.stream.Flush(); err != nil || !a.stream.LogExists() || a.hasFailed() && !o.returned {
 		return nil // if the activation has failed, commitOutcome reports that, and the next activation discards the items
 	}
-	checkpointOf := func(step string) *checkpoint { return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) }
+	checkpointOf := func(step string) *checkpoint {
+		if cp := a.history.Get(step); cp != nil && cp.Role == runformat.UndoRole { // an undo has the name of its checkpoint
+			return cp
+		}
+		return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step]))
+	}
 	return a.stream.Resolve(checkpointOf, o.returned)
 }
 

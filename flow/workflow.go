@@ -43,6 +43,12 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 // addWorkflowLocked registers def under a name, or panics. caller is the exported function that the panic names. e.mu must be held.
 func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	_, isTaken := e.workflowsByName[name]
+	e.checkNewNameLocked(caller, name, isTaken)
+	e.workflowsByName = withKey(e.workflowsByName, name, def)
+}
+
+// checkNewNameLocked panics if a workflow or an action cannot be registered under the name now.
+func (e *Engine) checkNewNameLocked(caller, name string, isTaken bool) {
 	switch err := validateName("name", name); {
 	case err != nil:
 		panic(fmt.Sprintf("flow: %s: %v", caller, err))
@@ -51,13 +57,12 @@ func (e *Engine) addWorkflowLocked(caller, name string, def workflowFunc) {
 	case e.isRunningOrDraining:
 		panic(fmt.Sprintf("flow: %s: cannot add %q while the engine runs", caller, name))
 	}
-	e.workflowsByName = withKey(e.workflowsByName, name, def)
 }
 
 // ContinueAsNew returns an error that makes a run continue with a new input and without checkpoints. The workflow function must return
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
 // all. The run keeps its ID, labels, unread signals, stream and deadline. It also keeps a cancellation that no call has returned yet. Its
-// unfinished children from StartChild are cancelled.
+// unfinished children from StartChild are cancelled. An open action blocks the run, so call Keep first.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
 
 type continueAsNewError struct{ in any }

@@ -19,6 +19,9 @@ const (
 	SelectKind      CallKind = "select"
 	MapKind         CallKind = "map"
 	ChildStartKind  CallKind = "start"
+	ActionKind      CallKind = "action" // the record of an action, whose outcome is that of a step
+	KeepKind        CallKind = "keep"
+	UndoKind        CallKind = "undo"
 	ChildKind       CallKind = "child"        // the wait for a child's result
 	LimitKind       CallKind = "limit"        // the wait for a slot; it never has a checkpoint
 	PreviousRunKind CallKind = "previous run" // a schedule's wait for the run that it started last; it never has a checkpoint

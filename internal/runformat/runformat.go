@@ -68,6 +68,9 @@ type State struct {
 	FirstOptions     FirstOptions      `json:"first_options,omitzero"`     // see firstArguments
 	FirstInput       Payload           `json:"first_input,omitzero"`       // zero until ContinueAsNew; valid only if FirstOptions is
 	CancelReceipt    CancelReceipt     `json:"cancel_receipt,omitzero"`
+
+	UnreachedPayments map[string]bson.ObjectID `json:"unreached_payments,omitempty"` // by step name, the generation that missed it
+	ExtraCallIn       bson.ObjectID            `json:"extra_call_in,omitzero"`       // a generation; see blockGuessedPayment
 }
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.
@@ -99,6 +102,7 @@ type GenerationState struct {
 	UnreadBefore      int64                `json:"unread_before,omitempty"`      // see signalsThatWouldLoop
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
+	Undoing           Undoing              `json:"undoing,omitzero"`
 }
 
 // Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,
@@ -140,6 +144,7 @@ type CallState struct {
 	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCallsLocked
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
+	Role        StepRole  `json:"role,omitempty"`
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.

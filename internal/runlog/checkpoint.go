@@ -1,6 +1,7 @@
 package runlog
 
 import (
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -19,6 +20,9 @@ const (
 	KindSignal    = "signal"
 	KindTimeout   = "timeout"
 	KindCancelled = "cancelled"
+	// Earlier releases refuse a run with one of these kinds, which keeps them from finishing it without its undos.
+	KindAction = "action"
+	KindKeep   = "keep"
 )
 
 // GenerationID identifies a generation of a run, and so a set of checkpoints. Start and each ContinueAsNew begin a generation.
@@ -42,6 +46,12 @@ func (g GenerationID) filterByName(name any) bson.D {
 	return bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.Run}}
 }
 
+func (g GenerationID) filterByKind(kind runformat.CallKind) bson.D {
+	lower, upper := kind.Bounds()
+	names := bson.D{{Key: "$gte", Value: g.key(lower)}, {Key: "$lt", Value: g.key(upper)}}
+	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
+}
+
 // generationOf returns the generation to which a checkpoint's document belongs.
 func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
@@ -60,6 +70,9 @@ type Checkpoint struct {
 	Attempts, Seq       int
 	At                  time.Time
 	Duration            time.Duration
+	Role                runformat.StepRole // empty unless the call is a step
+	Action              string             // for KindAction, the registered name
+	KeptSteps           []string           // for KindKeep, the decoded Data
 }
 
 // StartedChild returns the run ID of a child, if cp records its successful start.
@@ -70,7 +83,7 @@ func (cp *Checkpoint) StartedChild() (id string, ok bool) {
 
 // Marshal returns the checkpoint's document.
 func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
-	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 192+len(g.Run)+len(cp.Name)+cp.Data.Size()))
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 208+len(g.Run)+len(cp.Name)+cp.Data.Size()))
 	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
 		id = bsoncore.AppendObjectIDElement(id, "gen", g.Generation)
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.Run), "name", cp.Name)
@@ -82,6 +95,12 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	}
 	if cp.MapName != "" {
 		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.MapName), "begun", int64(cp.BegunItems))
+	}
+	if cp.Role != "" {
+		doc = bsoncore.AppendStringElement(doc, "role", string(cp.Role))
+	}
+	if cp.Action != "" {
+		doc = bsoncore.AppendStringElement(doc, "action", cp.Action)
 	}
 	if cp.Message != "" {
 		doc = bsoncore.AppendStringElement(doc, "error", cp.Message)
@@ -122,11 +141,21 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	}
 	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
 	at, _ := doc.Lookup("at").TimeOK()
-	cp.At = at.UTC()
+	cp.At, cp.Role = at.UTC(), runformat.StepRole(text("role"))
+	var reason string
 	switch cp.Kind {
 	case KindResult, KindError, KindSignal, KindTimeout, KindCancelled:
 		return cp, nil
+	case KindAction:
+		cp.Action = text("action")
+		return cp, nil
+	case KindKeep:
+		if json.Unmarshal([]byte(cp.Data.JSON), &cp.KeptSteps) == nil {
+			return cp, nil
+		}
+		reason = "has no list of steps"
+	default:
+		reason = fmt.Sprintf("has the unknown kind %q", cp.Kind)
 	}
-	reason := fmt.Sprintf("has the unknown kind %q", cp.Kind)
 	return nil, &mongostore.DamagedError{ExecutionID: g.Run, Field: "checkpoint " + cp.Name, Reason: reason}
 }

@@ -109,9 +109,7 @@ func (s *Store) ReadNamed(ctx context.Context, h *History, names []string) (foun
 
 // ReadConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
 func (s *Store) ReadConsumedSignals(ctx context.Context, g GenerationID, first int64) (map[int64]bool, error) {
-	lower, upper := runformat.SignalKind.Bounds()
-	waits := bson.D{{Key: "$gte", Value: g.key(lower)}, {Key: "$lt", Value: g.key(upper)}}
-	filter := bson.D{{Key: "_id", Value: waits}, {Key: "_id.run", Value: g.Run}, {Key: "signal", Value: rawbson.Op("$gte", first)}}
+	filter := append(g.filterByKind(runformat.SignalKind), bson.E{Key: "signal", Value: rawbson.Op("$gte", first)})
 	docs, err := s.findAll(ctx, filter, rawbson.Op("signal", 1))
 	if err != nil {
 		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.Run, err)

@@ -3,6 +3,7 @@ package runlog
 import (
 	"container/list"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -19,6 +20,17 @@ type History struct {
 	begunItems      map[string]int // the highest checkpoint.BegunItems, by MapName
 	LastSeq         int            // the highest Seq; read it only before the history is shared
 	bytes           int
+	actionRecords   []*Checkpoint
+	keptSteps       map[string]bool
+}
+
+// NewHistory returns a history with the given checkpoints.
+func NewHistory(g GenerationID, checkpoints []*Checkpoint) *History {
+	h := &History{ID: g}
+	for _, cp := range checkpoints {
+		h.Add(cp)
+	}
+	return h
 }
 
 // checkpointOverheadBytes is the memory of a checkpoint and its map entries, apart from texts and data.
@@ -38,6 +50,12 @@ func (h *History) Add(cp *Checkpoint) (isNew bool) {
 	}
 	if cp.BegunItems > h.begunItems[cp.MapName] {
 		h.begunItems = withKey(h.begunItems, cp.MapName, cp.BegunItems)
+	}
+	if cp.Kind == KindAction {
+		h.actionRecords = append(h.actionRecords, cp)
+	}
+	for _, step := range cp.KeptSteps {
+		h.keptSteps = withKey(h.keptSteps, step, true)
 	}
 	return true
 }
@@ -99,7 +117,10 @@ func (h *History) All() map[string]*Checkpoint {
 func (h *History) Clone() *History {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return &History{ID: h.ID, byName: maps.Clone(h.byName), begunItems: maps.Clone(h.begunItems)}
+	return &History{
+		ID: h.ID, byName: maps.Clone(h.byName), begunItems: maps.Clone(h.begunItems),
+		actionRecords: slices.Clone(h.actionRecords), keptSteps: maps.Clone(h.keptSteps),
+	}
 }
 
 // historySummary describes the checkpoints that need not be read again: those up to LastSeq, apart from gaps.

@@ -1,0 +1,49 @@
+package flow
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runner"
+)
+
+// Keep marks a point of no return: the actions that the branch has completed so far are never undone. They include the actions of a
+// Parallel, ForEach or Map that has returned to the branch. Inside such a call, Keep covers only its own branch or item, and not the
+// caller's earlier actions. Keep itself is never cancelled, but later calls can be.
+//
+// Call Keep before ContinueAsNew. An open action otherwise blocks the run, until a deploy adds Keep or a cancellation undoes the action.
+func Keep(c *Context) {
+	c.beginCall()
+	defer c.endCall()
+	a := c.activation
+	steps := slices.DeleteFunc(c.passedActions, a.history.IsKept)
+	if c.passedActions = nil; len(steps) == 0 {
+		return
+	}
+	// The name is free: a stored Keep with that name would have kept its last step.
+	names, _ := json.Marshal(steps) // strings always encode
+	cp := &checkpoint{Name: runformat.KeepKind.Call(steps[len(steps)-1]), Kind: runlog.KindKeep, Data: payload{JSON: string(names)}}
+	cp.KeptSteps = steps
+	if a.dryRuns.isActive() {
+		a.recordNewCheckpoint(cp)
+		return
+	}
+	c.storeForNextLeaseHolder(cp)
+	a.reportKeep(cp)
+}
+
+// reportKeep lets Options.Interceptor trace a stored Keep. The interceptor does not wrap the insert, because its failure must not lead
+// to the refund of an order that has shipped.
+func (a *activation) reportKeep(cp *checkpoint) {
+	if a.opts.Interceptor == nil {
+		return
+	}
+	info := a.newStepInfo(cp.Name, 1)
+	info.Kept = slices.Clone(cp.KeptSteps)
+	_ = runner.CallHandler(a.log, a.initial.ID+": "+cp.Name, func() error {
+		return a.opts.Interceptor(a.ctx, info, func(context.Context) error { return nil })
+	})
+}

@@ -1,0 +1,59 @@
+package flow
+
+import (
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file keeps a cancelled run from making calls in search of checkpoints that need no undoing.
+
+// missesPayment reports whether d has missed a begun payment. A step of an earlier release has no role, and may be one.
+func (dr *dryRunner) missesPayment(d dryRun) bool {
+	return slices.ContainsFunc(dr.activation.begunSteps(runformat.PaymentRole, ""), func(name string) bool {
+		return d.stepsByName[runformat.ParseCall(name).Name] == nil
+	})
+}
+
+// reachesAllToUndo reports whether the function uses actions, and d has reached its payments. The engine undoes the actions, so the
+// function need not reach any other checkpoint.
+func (dr *dryRunner) reachesAllToUndo(d dryRun) bool {
+	return (dr.activation.history.HasActions() || dr.hasMetAction) && !dr.missesPayment(d)
+}
+
+// noteIfExtraCallLocked reports whether the cancelPlan allows the named call as an extra call, and notes that for the next commit.
+func (dr *dryRunner) noteIfExtraCallLocked(c *Context, name string) bool {
+	isExtra := dr.cancelPlan.mayHaveCheckpointAheadLocked(c, name)
+	dr.hasMetExtraCall = dr.hasMetExtraCall || isExtra
+	return isExtra
+}
+
+func (dr *dryRunner) applyLocked(r *run) {
+	if dr.hasMetExtraCall {
+		r.ExtraCallIn = r.Generation
+	}
+}
+
+// blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call or after one, although the dry run has missed no
+// payment. If a deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order.
+func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
+	a, l := dr.activation, dr.cancelPlan
+	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
+		return
+	}
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() { // it must finish, or nothing undoes it
+		return
+	}
+	if l.isOutdated(a.history) {
+		c.restartActivation()
+	}
+	var isGuessed bool
+	a.locked(func() {
+		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) &&
+			(dr.noteIfExtraCallLocked(c, s.checkpointName) || dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation)
+	})
+	if isGuessed {
+		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
+			"restore those calls, or terminate the run", s.name))
+	}
+}

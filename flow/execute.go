@@ -1,0 +1,60 @@
+package flow
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
+func (a *activation) execute() outcome {
+	if err := a.checkRegistrations(); err != nil {
+		a.Fail(err)
+		return outcome{}
+	}
+	if a.initial.IsUndoing() {
+		return a.runRootBranch((*Context).undoActions)
+	}
+	o := a.runRootBranch(func(root *Context) outcome {
+		result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
+		root.checkVersionOnFirstCall()
+		return root.newOutcome(result, err)
+	})
+	if !o.returned || !a.history.HasActions() {
+		return o
+	}
+	return a.runRootBranch(func(root *Context) outcome { return root.resolveOpenActions(o) })
+}
+
+// runRootBranch calls fn in a new goroutine, and waits until it has returned or stopped.
+func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
+	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.clean.beganClean, a.initial.InheritedCancel)}}
+	var wg sync.WaitGroup
+	var returned bool
+	wg.Go(func() {
+		growStack()
+		returned = root.runBranch(func() { o = fn(root) })
+	})
+	wg.Wait()
+	o.returned = returned
+	return o
+}
+
+func (a *activation) isWorkflowRegistered() bool {
+	return a.workflowsByName[a.initial.DefinitionID] != nil
+}
+
+// checkRegistrations returns a bug if this engine lacks a function that the run may need. An engine without an open action must not call
+// the workflow function, because its code does not know of that effect.
+func (a *activation) checkRegistrations() error {
+	if !a.isWorkflowRegistered() && !a.initial.IsUndoing() {
+		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}
+	}
+	for _, action := range a.actions() {
+		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
+			return &bugError{fmt.Sprintf("action %q of step %q is not registered in this engine", action.Action, action.Step), true}
+		}
+	}
+	return nil
+}

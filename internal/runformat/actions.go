@@ -1,0 +1,39 @@
+package runformat
+
+import "go.mongodb.org/mongo-driver/v2/bson"
+
+// StepRole says who undoes a step. It is empty if an earlier release has stored the step.
+type StepRole string
+
+// The roles of steps.
+const (
+	PlainRole   StepRole = "plain"
+	PaymentRole StepRole = "payment" // the step has its own StepOptions.IgnoreCancel, so the workflow function may have to undo it
+	ActionRole  StepRole = "action"  // the engine undoes the step
+	UndoRole    StepRole = "undo"    // the step undoes an action
+)
+
+// The states of an action. flow.ActionInfo documents them.
+const (
+	ActionOpen    = "open"
+	ActionFailed  = "failed"
+	ActionKept    = "kept"
+	ActionUndoing = "undoing"
+	ActionUndone  = "undone"
+)
+
+// Undoing is the decision to undo actions, and then to finish the run with the given outcome.
+type Undoing struct {
+	ValidIn   bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	Steps     []string      `json:"steps"`    // in the order of their records
+	Status    string        `json:"status"`
+	Error     string        `json:"error,omitempty"`
+	Result    Payload       `json:"result,omitzero"`
+	SawCancel bool          `json:"saw_cancel,omitempty"`
+}
+
+// IsUndoing reports whether the run has decided to undo actions. Its function is then never called again. Check the status too, because
+// the Terminate of an earlier release leaves the decision in the finished run.
+func (s *GenerationState) IsUndoing() bool {
+	return len(s.Undoing.Steps) > 0 && s.Undoing.ValidIn == s.Generation
+}
