@@ -58,6 +58,7 @@ func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
 		q.explainGenerationScan()
 		q.explainFullScan()
 		q.explainPurge()
+		q.explainReadOfActions()
 	})
 }
 
@@ -82,6 +83,15 @@ func (q checkpointQueries) explainRead() {
 	q.rec.Reset()
 	q.describe(q.e, "0")
 	require.EqualValues(q.t, explainedSteps, q.requireCost(q.onlyCommand("find flow_checkpoints"), 1, explainedSteps).Returned)
+}
+
+func (q checkpointQueries) explainReadOfActions() {
+	var steps stepJournal
+	start(q.fixture, registerProcedure(q.e, "waits", inOrder(steps.step("a"), steps.step("b"), steps.step("c"), waitFor("go"))), "waits", 0)
+	q.drain(q.e)
+	q.rec.Reset()
+	require.NoError(q.t, q.e.Terminate(q.ctx(), "waits", ""))
+	q.requireCost(q.onlyCommand("find flow_checkpoints"), 1, 0)
 }
 
 func (q checkpointQueries) explainBatchedRead() {

@@ -47,7 +47,7 @@ func TestInterceptorWrapsEachAttemptButNoReplay(t *testing.T) {
 
 		require.True(t, result(f, run), "the step gets the interceptor's ctx")
 		require.Equal(t, []string{
-			"{run job do 1 map[]} failure 1", "{run job do 2 map[]} <nil>", "{run job step 1 map[]} <nil>", "{run job transaction 1 map[]} <nil>",
+			"{run job do 1 map[]  false []} failure 1", "{run job do 2 map[]  false []} <nil>", "{run job step 1 map[]  false []} <nil>", "{run job transaction 1 map[]  false []} <nil>",
 		}, seen)
 	})
 }

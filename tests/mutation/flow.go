@@ -3,6 +3,26 @@ package mutation
 // flowEdits are bugs that would repeat or lose an effect of a workflow.
 var flowEdits = []Edit{
 	{
+		Rule: "flow: actions: an action begins without a read of the lease", File: "flow/action.go",
+		Old: "c.stopIf(a.view.refreshUnlessReadSince(time.Now()))",
+		New: "_ = time.Now",
+	},
+	{
+		Rule: "flow: actions: the function is called again after an undo", File: "flow/execute.go",
+		Old: "if a.initial.IsUndoing() {",
+		New: "if false {",
+	},
+	{
+		Rule: "flow: actions: Keep covers actions that the replay has not passed", File: "flow/action_keep.go",
+		Old: "slices.DeleteFunc(c.passedActions,",
+		New: "slices.DeleteFunc(openSteps(a.actions()),",
+	},
+	{
+		Rule: "flow: actions: Keep returns without a read of the lease", File: "flow/action_keep.go",
+		Old: "c.storeForNextLeaseHolder(cp)",
+		New: "c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))",
+	},
+	{
 		Rule: "flow: a checkpoint that does not decode is returned as an error", File: "flow/context.go",
 		Old: `return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil`,
 		New: "return decodeAs[T](c.activation.Engine, cp.Data)",

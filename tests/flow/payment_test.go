@@ -1,0 +1,110 @@
+package flow_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/flow"
+)
+
+// handWrittenOrder undoes its own payment.
+func (s *saga) handWrittenOrder(c *flow.Context) error {
+	if err := s.payment("pay")(c); err != nil {
+		return err
+	}
+	if err := awaitParcel(c); err != nil {
+		return errors.Join(err, s.payment("pay back")(c))
+	}
+	return nil
+}
+
+func TestPaymentThatADeployHidesIsReported(t *testing.T) {
+	t.Parallel()
+	for status, changed := range map[string]call{"FAILED": rejectOrder, "DONE": inOrder(), "WAITING": inOrder(awaitParcel, continueAsNew)} {
+		for _, isRetrying := range []bool{false, true} {
+			t.Run(fmt.Sprint(status, " ", isRetrying), func(t *testing.T) {
+				withSaga(t, func(t *testing.T, s *saga) {
+					if s.opts.Step.IgnoreCancel = true; isRetrying { // the default does not make "quote" a payment
+						s.loseReplies("pay")
+					}
+					s.begin(s.step("quote"), s.handWrittenOrder)
+					s.deploy(changed)
+					s.clock.Advance(time.Minute)
+
+					s.signal("shipped")
+
+					s.requireOutcome(status, "quote", "pay")
+					require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments)
+					require.Regexp(t, `level=ERROR .*without reaching payments.* steps="\\"pay\\""`, s.log.String())
+				})
+			})
+		}
+	}
+}
+
+func TestHiddenPaymentIsReportedByARunThatUndoesActions(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.begin(s.charge("a"), s.handWrittenOrder)
+		s.deploy(rejectOrder)
+		s.advance(parcelTimeout)
+		s.requireOutcome("FAILED", "charge a", "pay", "refund a")
+		require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments)
+		require.Equal(t, 1, strings.Count(s.log.String(), "without reaching payments"))
+	})
+}
+
+func TestResumedRunThatReachesItsPaymentIsNoLongerReported(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.begin(s.handWrittenOrder)
+		s.decline("check")
+		s.deploy(s.payment("check"), s.handWrittenOrder)
+		s.signal("shipped")
+		require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments)
+
+		s.replies.Clear()
+		require.NoError(t, s.e.Resume(s.ctx(), "r"))
+		s.drain(s.e)
+
+		s.requireOutcome("DONE", "pay", "check")
+		require.Empty(t, s.describe(s.e, "r").UnreachedPayments)
+	})
+}
+
+func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
+	t.Parallel()
+	for _, guessed := range []string{"ship", "quote"} {
+		t.Run(guessed, func(t *testing.T) {
+			withSaga(t, func(_ *testing.T, s *saga) {
+				order, effects := inOrder(s.payment("pay"), s.ifChecked("ship")), []string{"ask"}
+				if guessed == "quote" { // the payment is not itself an extra call, but follows one
+					order, effects = inOrder(s.ifChecked("quote"), s.payment("pay"), s.payment("ship")), []string{"ask", "quote"}
+				}
+				s.begin(s.step("ask"), waitFor("approved"), order)
+				s.deploy(order)
+				s.cancel()
+				s.advance(time.Minute)
+				s.advance(time.Minute)
+				s.requireBlocked(`would begin the payment "pay"`, effects...)
+
+				s.deploy(s.step("ask"), waitFor("approved"), order)
+				s.advance(time.Minute)
+
+				s.requireOutcome("CANCELLED", effects...)
+			})
+		})
+	}
+}
+
+func TestRefundAfterACancellationIsNoExtraCall(t *testing.T) {
+	withSaga(t, func(_ *testing.T, s *saga) {
+		s.begin(s.step("removed"), s.handWrittenOrder)
+		s.deploy(s.ifChecked("added"), s.handWrittenOrder)
+		s.cancel()
+		s.requireOutcome("CANCELLED", "removed", "pay", "added", "pay back")
+	})
+}
