@@ -2,16 +2,12 @@
 // mongostore.Store, on a standalone server, a replica set or a sharded cluster.
 //
 //	e, err := flow.New(store, flow.Options{})
+//	charge := flow.RegisterAction(e, "charge", bank.Charge, bank.Refund)
 //	order := flow.Register(e, "order", func(c *flow.Context, in Order) (Shipment, error) {
-//		payment := flow.StepOptions{IgnoreCancel: true}
-//		if err := flow.Do(c, "charge", in.Charge, payment); err != nil {
+//		if _, err := charge.Do(c, "charge", in.Total); err != nil {
 //			return Shipment{}, err
 //		}
-//		shipment, err := flow.WaitForSignal[Shipment](c, "shipped", 48*time.Hour)
-//		if err != nil {
-//			err = errors.Join(err, flow.Do(c, "refund", in.Refund, payment))
-//		}
-//		return shipment, err
+//		return flow.WaitForSignal[Shipment](c, "shipped", 48*time.Hour) // after an error, the engine refunds
 //	})
 //	go e.Run(ctx) // in any number of processes
 //	run, err := order.Start(ctx, "order-42", in)
@@ -21,6 +17,8 @@
 // A workflow is a function, and a run is one execution of it. Each call that the function makes to this package stores
 // its result as a checkpoint, under the call's name. To continue a run, an engine replays the function from the top, and
 // each call that has a checkpoint returns the stored result. So I/O, clock reads and random numbers belong in steps.
+//
+// An [Action] is a step that the engine undoes if the function returns an error, unless [Keep] has followed it.
 //
 // Once all its branches have to wait, a run is suspended: runtime.Goexit ends the function, and the run holds no goroutine until
 // it is woken. A shutdown, a lost lease and a database error end the function in the same way, so no call returns them as errors.
