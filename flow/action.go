@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -25,8 +26,9 @@ type registeredAction struct {
 // has undone every action that succeeded and was not kept. That holds however a deploy has changed the workflow function.
 //
 // Both functions run at least once, and each has its own IdempotencyKey. do is retried until it succeeds or returns an error wrapped by
-// mongostore.Permanent. That error must mean that no attempt has had an effect, because the action is then not undone. A result that
-// cannot be stored is a failed attempt. undo gets the input and the result of do. It is retried until it succeeds, even after Permanent.
+// mongostore.Permanent. That error must mean that no attempt with its key has an effect, even one in flight, because the action is
+// then not undone. It counts only if do returns it, and not Options.Interceptor. A result that cannot be stored is a failed attempt.
+// undo gets the input and the result of do. It is retried until it succeeds, even after Permanent.
 //
 // opts takes at most one value, which applies to both functions. It may set only Timeout, Backoff and Ticket, and only those take their
 // defaults from Options.Step. If an engine lacks an open action of a run, the run is retried as if the engine lacked its workflow.
@@ -88,7 +90,7 @@ func retryableCodecError(err error) error {
 
 // Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions.
 //
-// Do stores in before the first attempt. From then on, every attempt gets the stored value, and a cancellation does not end the retries.
+// Do stores in before the first attempt. Every attempt gets the stored value, also after Resume, and a cancellation ends no retries.
 // The action is open until it fails, is kept or is undone. If the workflow function returns an error, the engine undoes the open actions,
 // newest first, before the run ends. If the function succeeds, it keeps the actions that it has reached. If a deploy has made it miss an
 // open action, the run is blocked. A cancellation then undoes only the missed actions, and the run ends DONE.
@@ -140,6 +142,14 @@ func (a *activation) newActionStep(name, action string) *step {
 }
 
 func (s *step) needsRecord() bool { return s.encodeInput != nil }
+
+// precedesUnfinishedAction reports whether a crashed process was inside an action, and so not in the current call, which has no sibling.
+func (c *Context) precedesUnfinishedAction() bool {
+	a := c.activation
+	return !c.cancelGuard.allowsCancel() && len(c.path) == 0 && slices.ContainsFunc(openSteps(a.actions()), func(step string) bool {
+		return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) == nil
+	})
+}
 
 // recordAction stores the action's name and input before its first attempt.
 func (c *Context) recordAction(s *step) {

@@ -68,9 +68,9 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 	err := a.view.commitIf(func(r *run) bool {
 		a.locked(func() {
 			a.applyProgressLocked(r)
+			a.applyUnreachedPaymentsLocked(r)
 			r.Labels = maps.Clone(a.labels)
 		})
-		r.setUnreachedPayments(o.unreachedPayments)
 		r.Undoing = runformat.Undoing{
 			ValidIn: r.Generation, Steps: steps, Status: o.status, Error: o.message, Result: o.value, SawCancel: o.sawCancel,
 		}
@@ -81,7 +81,7 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 		err = bugf("the list of actions to undo does not fit the run; undo them by hand, and terminate the run: %v", err)
 	}
 	c.stopIf(err)
-	a.logUnreachedPayments(o.unreachedPayments)
+	a.logUnreachedCalls(a.view.latest(), o)
 }
 
 // undoActions carries out the run's stored decision, and returns the outcome in that decision.
@@ -126,7 +126,7 @@ func (a *activation) newUndoStep(name string, record, result *checkpoint) *step 
 func (e *Engine) warnOfOpenActions(ctx context.Context, r *run) {
 	actions, err := e.checkpoints.ReadActions(ctx, r.ID, r.Status, &r.GenerationState)
 	if steps := openSteps(actions); len(steps) > 0 {
-		e.cfg.Logger.Warn("flow: a terminated run has open actions, which are not undone", "run", r.ID, "steps", quoteNames(steps))
+		e.cfg.Logger.Warn("flow: a terminated run has open actions; check whether they need undoing", "run", r.ID, "steps", quoteNames(steps))
 	} else if err != nil {
 		e.cfg.Logger.Warn("flow: failed to check a terminated run for open actions", "run", r.ID, "error", err)
 	}

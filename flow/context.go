@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -242,6 +243,10 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 	if stored == cp {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
+		if cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult && stored.Kind == runlog.KindError {
+			c.activation.cfg.Logger.Error("flow: an action has succeeded despite a Permanent error; undo it by hand",
+				"run", c.RunID(), "step", cp.Name)
+		}
 		c.cancelGuard.lostInsertRace()
 		c.activation.branches.windDown() // begin no further step: another process was first, and may have executed and undone the next one
 	}

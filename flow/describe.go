@@ -42,7 +42,7 @@ type Description struct {
 	// Actions are the actions that have begun since the run started or last continued as new, oldest first.
 	Actions []ActionInfo
 	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
-	// and had begun, but the function returned without reaching it. Check whether its effect needs undoing. ContinueAsNew keeps the list.
+	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
 	UnreachedPayments []string
 }
 

@@ -34,23 +34,25 @@ func (dr *dryRunner) applyLocked(r *run) {
 	}
 }
 
-// blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call or after one, although the dry run has missed no
-// payment. If a deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order.
+// blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call, although the dry run has missed no payment. If a
+// deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order. The run's first payment
+// is also blocked after an extra call. A later one is not, because it may be a refund.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
-	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() { // it must finish, or nothing undoes it
+	// A payment that may have begun must finish, or nothing undoes it. But a crash must not lift the block.
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !a.initial.Blocked.Pending {
 		return
 	}
 	if l.isOutdated(a.history) {
 		c.restartActivation()
 	}
-	var isGuessed bool
+	isGuessed, isFirst := false, len(a.begunSteps(runformat.PaymentRole, "")) == 0
 	a.locked(func() {
-		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) &&
-			(dr.noteIfExtraCallLocked(c, s.checkpointName) || dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation)
+		followsExtraCall := dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation
+		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)
 	})
 	if isGuessed {
 		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+

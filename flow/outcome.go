@@ -20,13 +20,11 @@ type outcome struct {
 	value           payload // the result, or the input of the next generation
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
-
-	unreachedPayments []string
 }
 
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
-	o := outcome{value: value, sawCancel: c.sawCancel, unreachedPayments: c.activation.unreachedPayments()}
+	o := outcome{value: value, sawCancel: c.sawCancel}
 	switch _, continues := err.(*continueAsNewError); {
 	case continues:
 	case err == nil:
@@ -106,7 +104,7 @@ func (a *activation) commitOutcome(o outcome) error {
 			a.afterCommit(&r, finished, o)
 			return nil
 		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && !a.history.HasActions(): // a failure would need undos
-			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error()), unreachedPayments: o.unreachedPayments}
+			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
@@ -127,9 +125,6 @@ func (a *activation) commitOutcome(o outcome) error {
 // finished is nil unless the run has ended. It differs from r if the run starts over.
 func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Changes, o outcome, bug *bugError) (finished *run, _ error) {
 	isDue, isClean := a.applyFinalProgress(r, o, bug)
-	if bug == nil && o.returned && !r.IsUndoing() {
-		r.setUnreachedPayments(o.unreachedPayments)
-	}
 	switch {
 	case bug == nil && o.returned && o.status != "":
 		return a.finishOrStartOver(ctx, r, ch, o)
@@ -150,6 +145,9 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgressLocked(r)
+	if bug == nil && o.returned && !r.IsUndoing() {
+		a.applyUnreachedPaymentsLocked(r)
+	}
 	a.stream.ApplyTo(&r.Stream)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isAdmittedStepTicket)
@@ -218,14 +216,11 @@ func (a *activation) blockedState(bug *bugError) callState {
 }
 
 func (a *activation) afterCommit(r, finished *run, o outcome) {
-	a.logUnreachedPayments(o.unreachedPayments)
+	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
+		a.logUnreachedCalls(cmp.Or(finished, r), o)
+	}
 	if finished != nil {
 		a.warnOfUnreadSignals(finished, finished.Signals)
-		unreached := a.position.unreachedCount()
-		if unreached > 0 && finished.Cancel && finished.Status != runformat.Done && !a.history.HasActions() {
-			a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
-				"run", r.ID, "unreached", unreached)
-		}
 	}
 	switch {
 	case finished == r:

@@ -30,29 +30,28 @@ func (a *activation) begunSteps(roles ...runformat.StepRole) []string {
 	})
 }
 
-// unreachedPayments returns the names of the begun payments that this replay has not reached, sorted.
-func (a *activation) unreachedPayments() (steps []string) {
-	a.stateMu.Lock()
-	defer a.stateMu.Unlock()
+// unreachedStepsLocked returns the names of the begun steps with one of the roles that this replay has not reached.
+func (a *activation) unreachedStepsLocked(roles ...runformat.StepRole) (steps []string) {
 	if a.position.unreachedCountLocked() == 0 {
 		return nil
 	}
-	for _, name := range a.begunSteps(runformat.PaymentRole) {
+	for _, name := range a.begunSteps(roles...) {
 		if !a.position.usedNames[name] {
 			steps = append(steps, runformat.ParseCall(name).Name)
 		}
 	}
-	slices.Sort(steps)
-	return slices.Compact(steps)
+	return steps
 }
 
 const maxUnreachedPayments = 100
 
-// setUnreachedPayments replaces the payments of r's generation, which a resumed run may have reached since. It keeps those of earlier ones.
-func (r *run) setUnreachedPayments(steps []string) {
+// applyUnreachedPaymentsLocked adds the payments that the function has missed to r, and removes those that it has reached after Resume.
+func (a *activation) applyUnreachedPaymentsLocked(r *run) {
 	all := maps.Clone(r.UnreachedPayments)
-	maps.DeleteFunc(all, func(_ string, generation bson.ObjectID) bool { return generation == r.Generation })
-	for _, step := range steps {
+	maps.DeleteFunc(all, func(step string, generation bson.ObjectID) bool {
+		return generation == r.Generation && a.position.usedNames[runformat.StepCall(step, 0)]
+	})
+	for _, step := range a.unreachedStepsLocked(runformat.PaymentRole) {
 		if _, isListed := all[step]; !isListed && len(all) < maxUnreachedPayments {
 			all = withKey(all, step, r.Generation)
 		}
@@ -60,10 +59,21 @@ func (r *run) setUnreachedPayments(steps []string) {
 	r.UnreachedPayments = all
 }
 
-// logUnreachedPayments is not rate-limited, so that no such run goes unreported.
-func (a *activation) logUnreachedPayments(steps []string) {
-	if len(steps) > 0 {
+// logUnreachedCalls reports the calls that a function has missed before it returned o. It is not rate-limited, so no run goes unreported.
+func (a *activation) logUnreachedCalls(r *run, o outcome) {
+	var payments []string
+	var unreached int
+	a.locked(func() {
+		if payments, unreached = a.unreachedStepsLocked(runformat.PaymentRole), a.position.unreachedCountLocked(); a.history.HasActions() {
+			unreached = len(a.unreachedStepsLocked(runformat.PlainRole, ""))
+		}
+	})
+	if len(payments) > 0 {
 		a.cfg.Logger.Error("flow: a workflow has returned without reaching payments that it had begun; check whether they need undoing",
-			"run", a.initial.ID, "workflow", a.initial.DefinitionID, "steps", quoteNames(steps))
+			"run", r.ID, "workflow", r.DefinitionID, "steps", quoteNames(payments))
+	}
+	if unreached > 0 && r.Cancel && (o.status == runformat.Failed || o.status == runformat.Cancelled) {
+		a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
+			"run", r.ID, "unreached", unreached)
 	}
 }

@@ -51,7 +51,7 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 	}
 	finished, fresh := *r, a.newRun(r.DefinitionID, r.ID, input)
 	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
-	fresh.Carried, fresh.UnreachedPayments = r.Carried, r.UnreachedPayments
+	fresh.Carried = r.Carried
 	if !areKnown { // the latest input must not pass for the first, or the next start would go back to it
 		fresh.FirstOptions = runformat.FirstOptions{}
 	}

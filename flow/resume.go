@@ -123,7 +123,7 @@ func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
 }
 
 func (r *run) notResumableError() error {
-	return fmt.Errorf("%w, and only a run that ended with a failed step can be resumed", r.finishedError())
+	return fmt.Errorf("%w, and only a run that ended with a failed step can be resumed, unless it had open actions", r.finishedError())
 }
 
 // checkResumable returns ErrFinished unless the finished run and all its failed descendants can be reopened.

@@ -31,7 +31,11 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 			if err != nil {
 				return payload{}, err
 			}
-			return encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
+			result, err := encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
+			if err != nil && len(openSteps(c.activation.actions())) > 0 { // failing the run would refund an order that has succeeded
+				c.blockIfInvalid("the workflow", err)
+			}
+			return result, err
 		}
 	}
 	e.mu.Lock()

@@ -102,14 +102,40 @@ func (s *saga) ifChecked(name string, then ...call) call {
 }
 
 func TestAddedStockCheckDoesNotOutrunCancelOfARunWithAnAction(t *testing.T) {
-	withSaga(t, func(t *testing.T, s *saga) {
-		s.begin(s.charge("a"), awaitParcel)
-		replays := 0
-		s.deploy(func(*flow.Context) error { replays++; return nil }, s.ifChecked("stock", s.charge("a"), awaitParcel))
+	t.Parallel()
+	for state, prepare := range chargedOrders {
+		t.Run(state, func(t *testing.T) {
+			withSaga(t, func(t *testing.T, s *saga) {
+				replays := 0
+				s.deploy(func(*flow.Context) error { replays++; return nil }, s.ifChecked("stock", prepare(s, inOrder()), awaitParcel))
+				s.cancel()
+				s.advance(time.Minute)
+				require.Equal(t, []string{"charge a", "refund a"}, s.effects.all())
+				require.LessOrEqual(t, replays, 1)
+				require.NotContains(t, s.log.String(), "no longer reaches")
+			})
+		})
+	}
+}
+
+func TestCancelledRunWithAnActionFinishesTheStepInWhichItCrashed(t *testing.T) {
+	withSaga(t, func(_ *testing.T, s *saga) {
+		order := inOrder(s.charge("a"), func(c *flow.Context) error {
+			return flow.Do(c, "ship", func(ctx context.Context) error { return s.serve(ctx, "ship") })
+		}, keepActions, awaitParcel)
+		s.beginAndFreezeIn("ship", order)
+		s.deploy(order)
 		s.cancel()
-		s.requireOutcome("CANCELLED", "charge a", "refund a")
-		require.Equal(t, 1, replays)
-		require.NotContains(t, s.log.String(), "no longer reaches")
+		s.requireOutcome("CANCELLED", "charge a", "ship")
+	})
+}
+
+func TestCancelledRunWithAnActionWarnsOfHiddenSteps(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.begin(s.charge("a"), s.step("reserve"), awaitParcel)
+		s.deploy(waitFor("added"))
+		s.cancel()
+		require.Equal(t, 1, strings.Count(s.log.String(), "no longer reaches"))
 	})
 }
 

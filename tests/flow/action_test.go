@@ -88,6 +88,26 @@ func TestActionResultThatCannotBeStoredIsAFailedAttempt(t *testing.T) {
 	})
 }
 
+func TestRunResultThatCannotBeStoredUndoesNothing(t *testing.T) {
+	withSaga(t, func(_ *testing.T, s *saga) {
+		s.deploy()
+		start(s.fixture, flow.Register(s.e, "NaN", func(c *flow.Context, _ int) (float64, error) { return math.NaN(), s.charge("a")(c) }), "r", 0)
+		s.drain(s.e)
+		s.requireBlocked("result", "charge a")
+	})
+}
+
+func TestSuccessThatContradictsAPermanentErrorIsLogged(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.decline("charge a")
+		p := s.beginAndFreezeBeforeInsert(2, s.charge("a"))
+		s.replies.Clear()
+		s.replies.Store("charge a", func() error { p.thaw(); return nil })
+		s.begin(s.charge("a"))
+		require.Contains(t, s.log.String(), "succeeded despite a Permanent error")
+	})
+}
+
 func TestDecisionToUndoSurvivesADeploy(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.beginAndFreezeIn("refund b", s.charge("a"), s.charge("b"), rejectOrder)
@@ -164,7 +184,7 @@ func TestTerminateLogsOpenActionsAndABugUndoesNothing(t *testing.T) {
 
 		s.requireOutcome("FAILED", "charge a", "charge b")
 		s.requireActions("a kept", "b open")
-		require.Contains(t, s.log.String(), `open actions, which are not undone" run=r steps="\"b\""`)
+		require.Contains(t, s.log.String(), `open actions; check whether they need undoing" run=r steps="\"b\""`)
 	})
 }
 

@@ -55,15 +55,24 @@ func TestHiddenPaymentIsReportedByARunThatUndoesActions(t *testing.T) {
 		s.requireOutcome("FAILED", "charge a", "pay", "refund a")
 		require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments)
 		require.Equal(t, 1, strings.Count(s.log.String(), "without reaching payments"))
+
+		_, err := s.w.Start(s.ctx(), "r", 0, flow.StartOptions{Rerun: true})
+		require.NoError(t, err)
+		s.drain(s.e)
+		require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments, "a rerun must not erase the evidence")
 	})
 }
 
 func TestResumedRunThatReachesItsPaymentIsNoLongerReported(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
+		s.loseReplies("pay")
 		s.begin(s.handWrittenOrder)
+		s.clock.Advance(time.Minute)
 		s.decline("check")
 		s.deploy(s.payment("check"), s.handWrittenOrder)
 		s.signal("shipped")
+		require.NoError(t, s.e.Resume(s.ctx(), "r")) // fails again
+		s.drain(s.e)
 		require.Equal(t, []string{"pay"}, s.describe(s.e, "r").UnreachedPayments)
 
 		s.replies.Clear()
@@ -88,6 +97,11 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 				s.deploy(order)
 				s.cancel()
 				s.advance(time.Minute)
+				s.clock.Advance(time.Minute)
+				p := newFreezingProcess(s.fixture) // a crash does not lift the block
+				registerProcedure(p.Engine, "w", func(*flow.Context) error { p.freeze(); return nil })
+				require.True(s.t, p.drainUntilFrozen(1))
+				s.advance(time.Minute)
 				s.advance(time.Minute)
 				s.requireBlocked(`would begin the payment "pay"`, effects...)
 
@@ -98,6 +112,15 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRefundAfterAnExtraCallIsNotBlocked(t *testing.T) {
+	withSaga(t, func(_ *testing.T, s *saga) {
+		s.begin(s.step("removed"), s.handWrittenOrder)
+		s.deploy(s.payment("pay"), s.ifChecked("fraud", s.payment("pay back"), rejectOrder), awaitParcel)
+		s.cancel()
+		s.requireOutcome("FAILED", "removed", "pay", "fraud", "pay back")
+	})
 }
 
 func TestRefundAfterACancellationIsNoExtraCall(t *testing.T) {

@@ -30,7 +30,7 @@ func TestInterceptorWrapsEachAttemptButNoReplay(t *testing.T) {
 		var seen []string
 		e := f.engine(flow.Options{Interceptor: func(ctx context.Context, step flow.StepInfo, next func(context.Context) error) error {
 			err := next(context.WithValue(ctx, interceptorKey{}, flow.IdempotencyKey(ctx)))
-			seen = append(seen, fmt.Sprint(step, " ", err))
+			seen = append(seen, fmt.Sprintf("{%s %s %s %d %v} %v", step.RunID, step.Workflow, step.Step, step.Attempt, step.Carried, err))
 			return err
 		}})
 		flaky := failTimes(1)
@@ -47,7 +47,7 @@ func TestInterceptorWrapsEachAttemptButNoReplay(t *testing.T) {
 
 		require.True(t, result(f, run), "the step gets the interceptor's ctx")
 		require.Equal(t, []string{
-			"{run job do 1 map[]  false []} failure 1", "{run job do 2 map[]  false []} <nil>", "{run job step 1 map[]  false []} <nil>", "{run job transaction 1 map[]  false []} <nil>",
+			"{run job do 1 map[]} failure 1", "{run job do 2 map[]} <nil>", "{run job step 1 map[]} <nil>", "{run job transaction 1 map[]} <nil>",
 		}, seen)
 	})
 }
