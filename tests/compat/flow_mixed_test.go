@@ -21,6 +21,7 @@ func TestMixedVersionsFlow(t *testing.T) {
 			t.Parallel()
 			program := b.program(t, commit, flowPeerPackage)
 			testFlowScenarios(t, program)
+			testFlowActions(t, commit, program)
 			if commit == thirdRelease {
 				testFlowBesideThirdRelease(t, program)
 			}

@@ -43,6 +43,8 @@ type Options struct {
 type App struct {
 	Engines map[string]*flow.Engine // by queue
 	Effects Effects
+	// Deployed replaces the function of the workflow "script", by run ID. Change it only while the engines are idle.
+	Deployed map[string]func(*flow.Context) error
 
 	opts    Options
 	store   *mongostore.Store
@@ -57,7 +59,7 @@ func New(client *mongo.Client, cfg mongostore.Config, opts Options) (*App, error
 	}
 	a := &App{
 		Engines: map[string]*flow.Engine{}, Effects: newEffects(client.Database(cfg.Database), cfg.Prefix),
-		opts: opts, store: store, scripts: map[string]*flow.Workflow[Script, string]{},
+		opts: opts, store: store, scripts: map[string]*flow.Workflow[Script, string]{}, Deployed: map[string]func(*flow.Context) error{},
 	}
 	opts.Step.Backoff = func(int) time.Duration { return opts.Backoff }
 	for _, queue := range Queues {

@@ -12,6 +12,9 @@ import (
 
 // runScript is the function of the workflow "script". The error of a cancelled run starts with its trail.
 func (a *App) runScript(c *flow.Context, script Script) (string, error) {
+	if fn := a.Deployed[c.RunID()]; fn != nil {
+		return "deployed", fn(c)
+	}
 	if Digest(script.Padding) != script.PaddingDigest {
 		return "", fmt.Errorf("the input's padding is %q, want %q", Digest(script.Padding), script.PaddingDigest)
 	}
@@ -25,6 +28,9 @@ func (a *App) runScript(c *flow.Context, script Script) (string, error) {
 	}
 	return strings.Join(b.trail, " "), err
 }
+
+// Interpret makes one call for a function in App.Deployed.
+func (a *App) Interpret(c *flow.Context, call Call) error { return (&branch{app: a, c: c}).call(call) }
 
 // branch interprets the calls of one flow.Context.
 type branch struct {
@@ -45,7 +51,7 @@ func (b *branch) callAll(calls []Call) error {
 
 func (b *branch) call(call Call) error {
 	switch call.Kind {
-	case "step", "flaky", "broken", "transaction":
+	case "step", "payment", "flaky", "broken", "transaction":
 		return b.runStep(call)
 	case "signal":
 		payload, err := flow.WaitForSignal[string](b.c, call.Name, call.For)
@@ -84,9 +90,11 @@ func (b *branch) runStep(call Call) error {
 	if call.Kind == "transaction" {
 		step = flow.Transaction[int]
 	}
+	opts := b.stepOptions
+	opts.IgnoreCancel = opts.IgnoreCancel || call.Kind == "payment"
 	_, err := step(b.c, call.Name, func(ctx context.Context) (int, error) {
 		return b.app.Perform(ctx, b.c.RunID(), call)
-	}, b.stepOptions)
+	}, opts)
 	if err == nil {
 		b.c.SetLabel("step", call.Name)
 	}

@@ -2,6 +2,7 @@ package workflows
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -27,7 +28,7 @@ var Epoch = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 type Command struct {
 	Verb          string
 	Run           string    `json:",omitempty"`
-	Script        Script    `json:",omitzero"`  // for "start"
+	Script        Script    `json:",omitzero"`  // for "start" and "rerun"
 	Name, Payload string    `json:",omitempty"` // for "signal"; the payload is also the key
 	Now           time.Time `json:",omitzero"`  // for "set clock"
 }
@@ -65,6 +66,11 @@ func (p *Process) Do(ctx context.Context, c Command) (err error) {
 		}
 	case "start":
 		err = p.Start(ctx, "", c.Run, c.Script)
+	case "rerun":
+		var opts flow.StartOptions
+		if err = json.Unmarshal([]byte(`{"Rerun": true}`), &opts); err == nil { // release 7e1e28b lacks the field
+			err = p.StartWith(ctx, c.Run, c.Script, opts)
+		}
 	case "signal":
 		err = engine.Signal(ctx, c.Run, c.Name, c.Payload, c.Payload)
 	case "cancel":

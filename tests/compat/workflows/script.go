@@ -54,6 +54,9 @@ type Call struct {
 // Step is a step that succeeds.
 func Step(name string) Call { return Call{Kind: "step", Name: name} }
 
+// Payment is a step with IgnoreCancel that succeeds.
+func Payment(name string) Call { return Call{Kind: "payment", Name: name} }
+
 // Flaky is a step whose first attempt fails.
 func Flaky(name string) Call { return Call{Kind: "flaky", Name: name} }
 
