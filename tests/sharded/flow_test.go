@@ -35,6 +35,7 @@ func TestFlow(t *testing.T) {
 		"a run uses one shard": testFlowRunUsesOneShard,
 		"existing runs":        testFlowShardsExistingRuns,
 		"other key":            testFlowOtherKey,
+		"actions":              testFlowActions,
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
 		client := cluster.Client(options.Client().SetMonitor(f.commands.Monitor()))
