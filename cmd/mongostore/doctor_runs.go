@@ -24,7 +24,7 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	if blocked.count > 0 {
 		fix := list + "deploy a fix, then run " + blocked.suggestRetry(x.app)
 		if !blocked.example.IsSchedule() {
-			fix += ", or end a run as in " + x.suggest("terminate -yes", blocked.example.ID)
+			fix += ", or end a run without undoing its effects, as in " + x.suggest("terminate -yes", blocked.example.ID)
 		}
 		x.addFinding(severityBad, pluralize(blocked.count, "run is", "runs are")+" blocked by a bug"+blocked.describe(x.app), fix)
 	}

@@ -144,7 +144,8 @@ var subcommandHelpDetails = map[string]string{
 `,
 	"pause": executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
 	"resume": `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
-  or ended with a failed step or child. IDs that only runs have imply -flow.
+  or ended with a failed step or child and no open action.
+  IDs that only runs have imply -flow.
 `,
 	"repair": "  With -all, it reads every execution, and is safe while the application runs.\n",
 	"delete": "  Children are not deleted. A workflow run must have finished.\n",

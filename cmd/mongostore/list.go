@@ -7,11 +7,11 @@ import (
 )
 
 type listFilter struct {
-	statuses                         []string // the value of each -status flag, which may be a comma-separated list
-	definitionID, parentID, idPrefix string
-	labels                           labelFlags
-	handlerName, eventKey, eventType string
-	paused, finished                 bool
+	statuses                            []string // the value of each -status flag, which may be a comma-separated list
+	definitionID, parentID, idPrefix    string
+	labels                              labelFlags
+	handlerName, eventKey, eventType    string
+	paused, finished, unreachedPayments bool
 }
 
 type labelFlags map[string]string
@@ -49,6 +49,7 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 	flags.Var(f.labels, "label", "only executions with the label `KEY=VALUE`; repeatable")
 	flags.BoolVar(&f.paused, "paused", false, "only paused executions")
 	flags.BoolVar(&f.finished, "finished", false, "only finished executions, the most recent first")
+	flags.BoolVar(&f.unreachedPayments, "unreached-payments", false, "only runs that returned without reaching a begun payment; implies -flow")
 	flags.StringVar(&f.handlerName, "handler", "", "with -outbox: only deliveries to handler `NAME`")
 	flags.StringVar(&f.eventKey, "key", "", "with -outbox: only events with this `KEY`, in order")
 	flags.StringVar(&f.eventType, "type", "", "with -outbox: only events of this `TYPE`")

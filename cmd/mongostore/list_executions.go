@@ -74,15 +74,26 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 		opts := mongostore.ListOptions{
 			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels, Paused: f.paused,
 		}
-		all := x.All
+		list := x.List
 		if f.finished {
-			all = x.recentlyFinished
+			list = x.listFinished
 		}
-		for s, err := range all(ctx, opts) {
-			x.unlistedStatuses = slices.DeleteFunc(x.unlistedStatuses, func(status string) bool { return status == s.Status })
-			if !yield(newExecutionRow(s), err) {
+		for more := true; more; more = opts.Cursor != "" {
+			page, err := list(ctx, opts)
+			if err == nil && f.unreachedPayments {
+				page.Items, err = x.runQueries().FilterByUnreachedPayments(ctx, page.Items)
+			}
+			if err != nil {
+				yield(nil, err)
 				return
 			}
+			for _, s := range page.Items {
+				x.unlistedStatuses = slices.DeleteFunc(x.unlistedStatuses, func(status string) bool { return status == s.Status })
+				if !yield(newExecutionRow(s), nil) {
+					return
+				}
+			}
+			opts.Cursor = page.Next
 		}
 	}
 }
@@ -117,25 +128,15 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 	return slices.Compact(statuses), nil
 }
 
-// recentlyFinished yields the finished executions that match opts, the most recent first. No index has both that
-// order and the filters, so it reads all finished executions and filters them itself.
-func (x *executionBackend) recentlyFinished(ctx context.Context, opts mongostore.ListOptions) iter.Seq2[mongostore.Summary, error] {
-	return func(yield func(mongostore.Summary, error) bool) {
-		const pageSize = 500
-		for cursor, more := "", true; more; more = cursor != "" {
-			page, err := x.RecentlyFinished(ctx, cursor, pageSize)
-			if err != nil {
-				yield(mongostore.Summary{}, err)
-				return
-			}
-			for _, s := range page.Items {
-				if matchesListOptions(s, opts) && !yield(s, nil) {
-					return
-				}
-			}
-			cursor = page.Next
-		}
+// listFinished is like List, but returns finished executions, the most recent first. No index has both that order and the filters, so it
+// filters each page itself. A page may therefore be empty although more follow.
+func (x *executionBackend) listFinished(ctx context.Context, opts mongostore.ListOptions) (*mongostore.Page, error) {
+	const pageSize = 500
+	page, err := x.RecentlyFinished(ctx, opts.Cursor, pageSize)
+	if err == nil {
+		page.Items = slices.DeleteFunc(page.Items, func(s mongostore.Summary) bool { return !matchesListOptions(s, opts) })
 	}
+	return page, err
 }
 
 func matchesListOptions(s mongostore.Summary, opts mongostore.ListOptions) bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -15,15 +16,17 @@ import (
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
 type runDetails struct {
-	StartedAt       time.Time        `json:"started_at,omitzero"`
-	InProgress      []attemptRow     `json:"in_progress,omitempty"`
-	FailedAttempts  []attemptRow     `json:"failed_attempts,omitempty"`
-	Checkpoints     []checkpointRow  `json:"checkpoints"`
-	PendingCalls    []pendingCall    `json:"pending_calls"`
-	UnreadSignals   int              `json:"unread_signals"`
-	RejectedSignals []rejectedSignal `json:"rejected_signals,omitempty"`
-	Items           []itemRow        `json:"items,omitempty"`
-	Cancellation    string           `json:"cancellation,omitempty"`
+	StartedAt          time.Time           `json:"started_at,omitzero"`
+	InProgress         []attemptRow        `json:"in_progress,omitempty"`
+	FailedAttempts     []attemptRow        `json:"failed_attempts,omitempty"`
+	Checkpoints        []checkpointRow     `json:"checkpoints"`
+	PendingCalls       []pendingCall       `json:"pending_calls"`
+	UnreadSignals      int                 `json:"unread_signals"`
+	RejectedSignals    []rejectedSignal    `json:"rejected_signals,omitempty"`
+	Items              []itemRow           `json:"items,omitempty"`
+	Cancellation       string              `json:"cancellation,omitempty"`
+	StepsByActionState map[string][]string `json:"actions,omitempty"`
+	UnreachedPayments  []string            `json:"unreached_payments,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -68,6 +71,10 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	}
 	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
 	d.StartedAt, d.Cancellation = run.StartedAt, a.explainCancellation(d.ID, d.Status, d.State)
+	d.UnreachedPayments, d.StepsByActionState = run.UnreachedPayments, map[string][]string{}
+	for _, action := range run.Actions {
+		d.StepsByActionState[action.State] = append(d.StepsByActionState[action.State], action.Step)
+	}
 	for _, attempt := range run.InProgress {
 		d.InProgress = append(d.InProgress, attemptRow(attempt))
 	}
@@ -98,12 +105,17 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 
 // explainRun takes the place of waitReason for runs. It begins with what has stopped the run, if anything.
 func (d executionDetails) explainRun(a *app) string {
+	var run runformat.State
+	_ = json.Unmarshal(d.State, &run) // Describe has reported any damage
 	reason := d.runWaitReason(a)
 	cancelsChildren := func(e pendingOrDeadEntry) bool { return admin.CancelsChildren(e.storeEntry) }
 	switch {
 	case slices.ContainsFunc(slices.Concat(d.Pending, d.Dead), cancelsChildren):
 		return "terminated, and an event has yet to cancel its children; " + reason
-	case !runformat.Parse(d.State).TimedOut:
+	case run.IsUndoing() && d.FinishedAt.IsZero():
+		outcome := strings.TrimSuffix(run.Undoing.Status+": "+summarizeError(run.Undoing.Error), ": ")
+		return "undoing its actions before it ends (" + outcome + "); " + reason
+	case !run.TimedOut:
 		return reason
 	case d.FinishedAt.IsZero():
 		return "timed out, and is being cancelled; " + reason
@@ -173,12 +185,13 @@ func (d executionDetails) awaitedCalls() string {
 	return joinFirst(append(selects, others...))
 }
 
-// print writes the latest checkpoints and attempts, the pending calls, the signals and the latest items.
+// print writes the actions, the latest checkpoints and attempts, the pending calls, the signals and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
 	if d.Cancellation != "" {
 		a.printf("\n%s\n", d.Cancellation)
 	}
+	d.printEffects(a)
 	if len(d.Checkpoints) > 0 {
 		a.printf("\ncheckpoints, oldest first\n")
 	}
@@ -190,6 +203,8 @@ func (d *runDetails) print(a *app) {
 		summary := cp.Kind + " after " + formatDuration(time.Duration(cp.Seconds*float64(time.Second)))
 		if cp.Attempts > 1 {
 			summary += ", " + pluralize(cp.Attempts, "attempt", "attempts")
+		} else if cp.Kind == "action" || cp.Kind == "keep" {
+			summary = "recorded"
 		}
 		a.printCall(formatTime(cp.At)+"  "+cp.Name+"  "+summary, cp.Error+string(cp.Value))
 	}
@@ -221,6 +236,15 @@ func (d *runDetails) print(a *app) {
 	}
 	for _, item := range d.Items {
 		a.printf("%s", item.line(a))
+	}
+}
+
+func (d *runDetails) printEffects(a *app) {
+	if len(d.UnreachedPayments) > 0 {
+		a.printf("\nunreached payments; check whether they need undoing\n%s\n", escapeLine(strings.Join(d.UnreachedPayments, ", ")))
+	}
+	for _, state := range slices.Sorted(maps.Keys(d.StepsByActionState)) {
+		a.printf("\n%s actions: %s\n", state, escapeLine(joinFirst(d.StepsByActionState[state])))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // Filter selects runs. Zero fields do not filter.
@@ -168,6 +169,21 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	}
 	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: rowProjection, Sort: document.OnlyID})
 	return q.decodeRows(docs), err
+}
+
+// FilterByUnreachedPayments removes the runs that have no unreached payments. The server searches their snapshots, because an earlier
+// release keeps the list there, but would erase a copy in the field "run".
+func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
+	ids, isMatch := make([]string, len(runs)), map[string]bool{}
+	for i, run := range runs {
+		ids[i] = run.ID
+	}
+	filter := slices.Concat(document.AnyID(ids), rawbson.Op("data", rawbson.Op("$regex", runformat.UnreachedPaymentsPattern)))
+	docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID})
+	for _, doc := range docs {
+		isMatch[rawbson.String(doc.Lookup("_id"))] = true
+	}
+	return slices.DeleteFunc(runs, func(run mongostore.Summary) bool { return !isMatch[run.ID] }), err
 }
 
 // Children returns up to limit runs of this queue whose parent's ID is in parents, sorted by that ID and then by their own.
