@@ -39,6 +39,7 @@ type runPage struct {
 	Limit               callName         // of StartOptions.Ticket
 	Slots               []slotRow
 	MoreSlots           int
+	StepsByActionState  map[string][]string
 	Chart               stepChart
 	Input, Result       payloadView
 	Signals             []unreadSignalRow // the oldest unread signals
@@ -120,6 +121,10 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
+	}
+	p.StepsByActionState = map[string][]string{}
+	for _, action := range d.Actions {
+		p.StepsByActionState[action.State] = append(p.StepsByActionState[action.State], action.Step)
 	}
 }
 

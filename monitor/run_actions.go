@@ -104,7 +104,7 @@ func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.Is
 func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirmationPage, error) {
 	consequence := "The run fails at once, without undoing its effects, and cannot be resumed. " +
 		"Its children from StartChild are cancelled, and those from RunChild keep running. " +
-		"To let the run undo its effects, cancel it instead."
+		"To let the run undo its effects, cancel it instead, or wait if it is already undoing them."
 	id, err := m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		if isScheduleRun(run) {
 			consequence = "This stops the schedule: it starts no more runs until it is restarted. The runs that it has started continue."

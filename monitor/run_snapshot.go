@@ -34,6 +34,9 @@ func expandRunValues(snapshot []byte) []byte {
 	expandRunValue(fields, "input")
 	expandRunValue(fields, "first_input")
 	expandRunValue(fields, "result")
+	if undoing, ok := fields["undoing"]; ok {
+		fields["undoing"] = expandRunValues(undoing)
+	}
 	var signals []map[string]json.RawMessage
 	if json.Unmarshal(fields["signals"], &signals) == nil {
 		for _, signal := range signals {

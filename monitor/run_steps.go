@@ -25,14 +25,15 @@ type stepChart struct {
 
 type stepRow struct {
 	callName
-	Outcome  string // in words
-	Class    string // the CSS class of the bar
-	Attempts int
-	Error    string
-	Start    timeView
-	Duration string
-	Bar      axisRange
-	Value    payloadView
+	Outcome      string // in words
+	Class        string // the CSS class of the bar
+	Attempts     int
+	Error        string
+	Start        timeView
+	Duration     string
+	Bar          axisRange
+	Value, Input payloadView
+	Action       flow.ActionInfo // zero, like Input, unless the call is an action
 }
 
 // runCall is a call that has returned, or else one that is pending, has an attempt in progress, or both.
@@ -58,7 +59,7 @@ func (c runCall) isWait() bool {
 }
 
 // callsInStartOrder returns the calls to draw on a run's time axis. It leaves out the call that started a child
-// successfully, because the child has a row of its own.
+// successfully, and the record of an action, if the child or the action's step has a row of its own.
 func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 	names := map[string]bool{}
 	for i, cp := range d.Checkpoints {
@@ -75,6 +76,7 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 		names[call.Name] = true
 	}
 	for i, attempt := range d.InProgress {
+		names[attempt.Name] = true
 		if j := slices.IndexFunc(calls, func(c runCall) bool { return c.pending != nil && c.pending.Name == attempt.Name }); j >= 0 {
 			calls[j].attempt = &d.InProgress[i]
 		} else {
@@ -82,16 +84,18 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 		}
 	}
 	calls = slices.DeleteFunc(calls, func(c runCall) bool {
-		return c.checkpoint != nil && c.checkpoint.Kind == "result" && names[childCallOf(c.checkpoint.Name)]
+		return c.checkpoint != nil && names[callBegunBy(c.checkpoint)]
 	})
 	slices.SortStableFunc(calls, func(a, b runCall) int { return a.start.Compare(b.start) })
 	return calls
 }
 
-// childCallOf maps the call "start ID" to the call "child ID", which waits for that child. For other calls it returns "".
-func childCallOf(name string) string {
-	if call := runformat.ParseCall(name); call.Kind == runformat.ChildStartKind {
+// callBegunBy maps a successful "start ID" to the call "child ID", and "action NAME" to "step NAME". Otherwise it returns "".
+func callBegunBy(cp *flow.Checkpoint) string {
+	if call := runformat.ParseCall(cp.Name); call.Kind == runformat.ChildStartKind && cp.Kind == "result" {
 		return runformat.ChildCall(call.Name, 0)
+	} else if call.Kind == runformat.ActionKind {
+		return runformat.StepCall(call.Name, 0)
 	}
 	return ""
 }
@@ -127,6 +131,7 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	}
 	for _, call := range calls {
 		row := m.newStepRow(run, call)
+		m.setAction(&row, run, d)
 		row.Start, row.Bar = r.newTimeView(call.start), chart.Axis.bar(call.period)
 		chart.Rows = append(chart.Rows, row)
 	}
@@ -162,7 +167,9 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	cp := call.checkpoint
 	row := stepRow{callName: run.parseCallName(cp.Name), Attempts: cp.Attempts, Error: cp.Error, Duration: formatElapsed(cp.Duration)}
 	switch cp.Kind {
-	case "result":
+	case "action":
+		row.Outcome = "started"
+	case "result", "keep":
 		row.Outcome, row.Class = "done", "good"
 	case "signal":
 		row.Outcome, row.Class = "received", "good"
@@ -181,13 +188,27 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	return row
 }
 
+// setAction adds the state and the input to the row of an action. Like setValue, it never decodes with a custom codec.
+func (m *monitor) setAction(row *stepRow, run *runPage, d *flow.Description) {
+	i := slices.IndexFunc(d.Actions, func(action flow.ActionInfo) bool { return action.Step == row.Name })
+	if i < 0 || row.Type != runformat.StepKind && row.Type != runformat.ActionKind {
+		return
+	}
+	row.Type, row.Action = runformat.ActionKind, d.Actions[i]
+	record := slices.IndexFunc(d.Checkpoints, func(cp flow.Checkpoint) bool { return cp.Name == runformat.ActionKind.Call(row.Name) })
+	var input json.RawMessage
+	if record >= 0 && !m.runs.hasCustomCodec && d.Checkpoints[record].Decode(&input) == nil {
+		row.Input = m.newRunValueView(run.executionPage, Step, input)
+	}
+}
+
 // setValue never decodes with a custom codec, which may decrypt. The values of Select and Version are the engine's own, and
 // always JSON. Decode fails if there is no value.
 func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 	var winner string
 	var value json.RawMessage
 	switch {
-	case row.Type == runformat.ChildStartKind: // its value only marks the child as attached
+	case row.Type == runformat.ChildStartKind, row.Type == runformat.ActionKind: // these hold a mark and an input, and no result
 	case row.Type == runformat.SelectKind:
 		if cp.Decode(&winner) == nil {
 			row.Note = "chose " + winner
