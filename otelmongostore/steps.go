@@ -18,6 +18,7 @@ import (
 // Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span that started
 // the run or, for a child run, its oldest ancestor. If there is no such span, or if NewTraces is set, the attempt starts
 // a new trace. A replayed step has no span. After a rerun, the parent is the span of the Start or SignalWithStart that caused it.
+// The spans of an action, its undo and flow.Keep are named "action <name>", "undo <name>" and "keep <last name>".
 //
 // If Cancel, Terminate or a timeout interrupts an attempt, its error does not count as a failure. The span then has the attribute
 // mongostore.flow.interrupted instead of an error status.
@@ -41,18 +42,28 @@ func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next
 // startStepSpan starts the span of a step attempt. A span in ctx becomes a link, not the parent: that span covers
 // Engine.Run, so as the parent it would put all workflow runs in one trace.
 func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (context.Context, trace.Span) {
+	const maxKept = 100 // collectors reject large batches
 	engineSpan := trace.SpanContextFromContext(ctx)
 	ctx = t.propagator().Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), propagation.MapCarrier(step.Carried))
+	name, details := "step "+step.Step, []attribute.KeyValue{attribute.Int("mongostore.flow.attempt", step.Attempt)}
+	switch action := attribute.String("mongostore.flow.action", step.Action); {
+	case len(step.Kept) > 0: // a Keep is no attempt
+		name, details = step.Step, []attribute.KeyValue{attribute.StringSlice("mongostore.flow.kept", step.Kept[:min(len(step.Kept), maxKept)])}
+	case step.Undo:
+		name, details = step.Step, append(details, action)
+	case step.Action != "":
+		name, details = "action "+step.Step, append(details, action)
+	}
 	options := []trace.SpanStartOption{
 		trace.WithAttributes(sanitizeAttributes(t.Attributes...)...),
-		trace.WithAttributes(sanitizeAttributes(
+		trace.WithAttributes(sanitizeAttributes(append(details,
 			attribute.String("mongostore.flow.run.id", step.RunID), attribute.String(workflowKey, step.Workflow),
-			attribute.String("mongostore.flow.step", step.Step), attribute.Int("mongostore.flow.attempt", step.Attempt),
-		)...),
+			attribute.String("mongostore.flow.step", step.Step),
+		)...)...),
 		trace.WithLinks(linksToValidSpans(trace.SpanContextFromContext(ctx), engineSpan)...),
 	}
 	if t.NewTraces {
 		options = append(options, trace.WithNewRoot())
 	}
-	return t.tracer().Start(ctx, texts.Truncate("step "+step.Step), options...)
+	return t.tracer().Start(ctx, texts.Truncate(name), options...)
 }

@@ -170,3 +170,32 @@ func TestStepSpanTextIsSanitized(t *testing.T) {
 		require.LessOrEqual(t, len(s), 4096+len("..."))
 	}
 }
+
+func TestSpansOfActions(t *testing.T) {
+	t.Parallel()
+	f, clock := newFixture(t), new(mongostoretest.Clock)
+	e := f.newEngine(t, clock)
+	book := flow.RegisterAction(e, "book",
+		func(context.Context, int) (int, error) { return 0, nil }, func(context.Context, int, int) error { return nil })
+	request := f.startInSpan(t, flow.Register(e, "trip", func(c *flow.Context, _ int) (int, error) {
+		_, _ = book.Do(c, "fee", 0)
+		flow.Keep(c)
+		_, _ = book.Do(c, "car", 0)
+		return 0, errors.New("sold out")
+	}), "r")
+	drainAfter(t, clock, 0, e)
+
+	attempt := func(step string) []attribute.KeyValue {
+		return append(attributes("mongostore.flow.step", step, "mongostore.flow.action", "book"), attribute.Int("mongostore.flow.attempt", 1))
+	}
+	for name, want := range map[string][]attribute.KeyValue{
+		"action fee": attempt("fee"), "action car": attempt("car"), "undo car": attempt("undo car"),
+		"keep fee": append(attributes("mongostore.flow.step", "keep fee"), attribute.StringSlice("mongostore.flow.kept", []string{"fee"})),
+	} {
+		spans := f.spansNamed(name)
+		require.Len(t, spans, 1, name)
+		require.Equal(t, request.SpanID(), spans[0].Parent.SpanID())
+		want = append(want, attributes("mongostore.flow.run.id", "r", "mongostore.flow.workflow", "trip")...)
+		require.ElementsMatch(t, want, spans[0].Attributes)
+	}
+}
