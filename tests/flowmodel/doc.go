@@ -11,6 +11,9 @@
 // children, Select, Map, streams, delays, timeouts, interruptible steps, reruns, Version and CheckReplay. The second has the
 // options of ScheduleWith. TestDeletionModel reuses IDs, and deletes finished runs at random.
 //
+// TestActionModel has 50 runs in each scenario, and gives each run an unrelated function at each deploy. It kills and stalls
+// engines, and compares the runs with the ledger of a fake idempotent service.
+//
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add
 // -run 'TestModel$/^7$' to repeat only scenario 7.

@@ -20,6 +20,12 @@ const (
 	beforeWrite   stallPoint = "before a write"
 	beforeChild   stallPoint = "before it creates a child"
 	afterChild    stallPoint = "before it stores the start of a child"
+
+	inDo           stallPoint = "in an action"
+	inUndo         stallPoint = "in an undo"
+	beforeRecord   stallPoint = "before it records an action"
+	beforeKeep     stallPoint = "before it stores a Keep"
+	beforeDecision stallPoint = "before it commits a run that is undoing"
 )
 
 // gate stalls an engine as a paused process would: while it is closed, no step returns and no command is sent. It
@@ -111,7 +117,10 @@ func (g *gate) monitor() *event.CommandMonitor {
 }
 
 // textsOfWrites has a text that the command contains, for each point that precedes a write.
-var textsOfWrites = map[stallPoint]string{beforeWrite: "", beforeChild: "parent_id", afterChild: `"attached"` + "\x00"}
+var textsOfWrites = map[stallPoint]string{
+	beforeWrite: "", beforeChild: "parent_id", afterChild: `"attached"` + "\x00",
+	beforeRecord: "action action", beforeKeep: "keep action", beforeDecision: "undoing",
+}
 
 var writeCommands = []string{"insert", "update", "delete", "findAndModify", "bulkWrite"}
 

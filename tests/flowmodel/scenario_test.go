@@ -76,14 +76,27 @@ func newEmptyScenario(t *testing.T, server *mongotest.Server, seed, index uint64
 func (s *scenario) setUp(seed, index uint64, code fmt.Stringer) {
 	t := s.t
 	s.journal = newJournal(s.clock, s.program)
+	t.Cleanup(func() { // runs after the engines have stopped
+		if t.Failed() {
+			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, code, strings.Join(s.journal.lines, "\n"))
+		}
+	})
+	s.setUpDatabase(seed, index)
+	s.starter = flow.Register[input, string](s.operator, "model", nil)
+	s.processes = []*process{
+		s.newProcess("A", 4, mongotest.Timeout), s.newProcess("B", 1, mongotest.Timeout), s.newProcess("C", 1, time.Millisecond),
+	}
+}
+
+func (s *scenario) setUpDatabase(seed, index uint64) {
+	t := s.t
 	ctx, cancel := context.WithTimeout(t.Context(), 3*mongotest.Timeout) // for all operations together
 	t.Cleanup(cancel)
 	s.ctx = ctx
-	t.Cleanup(func() { // runs after the engines have stopped
+	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("to repeat: %s=%d %s=%d go test -run '^%s$' ./tests/flowmodel",
 				mongotest.EnvSeed, seed, envScenarios, index+1, strings.ReplaceAll(t.Name(), "/", "$/^"))
-			t.Logf("program (%s):\n%soperations:\n%s", s.theme.name, code, strings.Join(s.journal.lines, "\n"))
 		}
 	})
 	schema := "flowmodel"
@@ -95,8 +108,6 @@ func (s *scenario) setUp(seed, index uint64, code fmt.Stringer) {
 		s.requireNoError(client.Database(db).CreateCollection(ctx, ledgerCollection))
 	})
 	s.db, s.ledger, s.operator = db, client.Database(db).Collection(ledgerCollection), s.newOperator(client, db)
-	s.starter = flow.Register[input, string](s.operator, "model", nil)
-	s.processes = []*process{s.newProcess("A", 4, mongotest.Timeout), s.newProcess("B", 1, mongotest.Timeout), s.newProcess("C", 1, time.Millisecond)}
 }
 
 func (s *scenario) newOperator(client *mongo.Client, db string) *flow.Engine {

@@ -1,0 +1,246 @@
+package flowmodel
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+const (
+	defaultActionScenarios = 8
+	// Many runs share a scenario, so that one kill hits several, and the setup of its engines costs little for each.
+	wavesPerScenario, runsPerWave = 5, 10
+)
+
+// TestActionModel checks that each effect of an action is either kept or undone once, although each deploy gives every run an unrelated
+// function.
+func TestActionModel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	var mu sync.Mutex
+	totals := map[string]int{}
+	runScenarios(t, defaultActionScenarios, func(t *testing.T, server *mongotest.Server, seed, index uint64) *actionScenario {
+		return newActionScenario(t, server, seed, index, func(event string, n int) {
+			mu.Lock()
+			defer mu.Unlock()
+			totals[event] += n
+		})
+	})
+	for _, event := range slices.Sorted(maps.Keys(totals)) {
+		t.Logf("%6d %s", totals[event], event)
+	}
+	if totals["runs"] < defaultActionScenarios*wavesPerScenario*runsPerWave {
+		return
+	}
+	for _, event := range []string{
+		"deploys", "kills", "stalls", "cancellations", "lost replies", "calls repeated after a kill or stall", "DONE", "FAILED", "CANCELLED",
+		"actions kept", "actions undone", "actions failed", "blocked at success", "blocked at ContinueAsNew",
+	} {
+		assert.Positive(t, totals[event], event)
+	}
+}
+
+type actionScenario struct {
+	*scenario
+	service      *sagaService
+	sagas        *flow.Workflow[sagaInput, []string]
+	idle         [2]*sagaProcess // two, so that cached histories become outdated; nil until needed
+	processCount int
+	drains       int
+	addToTotal   func(event string, n int)
+}
+
+func newActionScenario(t *testing.T, server *mongotest.Server, seed, index uint64, addToTotal func(string, int)) *actionScenario {
+	s := &actionScenario{scenario: newEmptyScenario(t, server, seed, index, theme{}), addToTotal: addToTotal}
+	s.service = &sagaService{seed: s.Uint64(), runs: map[string]*sagaRecord{}, keys: map[string]bool{}, counts: map[string]int{}}
+	s.setUpDatabase(seed, index)
+	s.sagas = flow.Register[sagaInput, []string](s.operator, "saga", nil)
+	return s
+}
+
+func (s *actionScenario) run() {
+	for wave := range maxStalls {
+		if wave < wavesPerScenario {
+			s.startWave()
+		}
+		s.listRuns()
+		s.signalAndCancel(8)
+		s.drainWithFault()
+		if s.chance(60) {
+			s.deployNewFunctions()
+		}
+		s.clock.Advance(leaseFor + time.Second)
+	}
+	s.finishSagas()
+	for id, run := range s.runs {
+		var reached []string
+		if run.Status == "DONE" {
+			var err error
+			reached, err = s.sagas.Handle(id).Result(s.ctx)
+			s.requireNoError(err)
+		}
+		d := s.describe(id)
+		s.service.update(id, func(r *sagaRecord) { r.checkFinishedRun(d, reached) })
+	}
+	s.stopAtViolation()
+	s.service.mu.Lock()
+	defer s.service.mu.Unlock()
+	for event, n := range s.service.counts {
+		s.addToTotal(event, n)
+	}
+	s.addToTotal("runs", s.starts)
+	s.addToTotal("children", len(s.runs)-s.starts)
+}
+
+func (s *actionScenario) startWave() {
+	for range runsPerWave {
+		s.starts++
+		_, err := s.sagas.Start(s.ctx, fmt.Sprint("run", s.starts), sagaInput{})
+		s.requireNoError(err)
+	}
+}
+
+func (s *actionScenario) deployNewFunctions() {
+	s.version++
+	s.service.count("deploys")
+}
+
+// signalAndCancel cancels the given percentage of the unfinished runs, and half of the blocked ones.
+func (s *actionScenario) signalAndCancel(percent int) {
+	for _, id := range s.selectRuns(isUnfinished) {
+		run := s.runs[id]
+		d := diceFor(s.service.seed, id, s.drains)
+		if waitsForSignal(run) && d.chance(40) {
+			name := fmt.Sprint("wait", d.IntN(namesPerKind["wait"]))
+			s.service.update(id, func(r *sagaRecord) { r.logf("signal %s", name) })
+			s.requireNoError(s.operator.Signal(s.ctx, id, name, 1, ""))
+		}
+		if d.chance(percent) || run.ActivePath == blocked && d.chance(50) {
+			s.cancelOnce(id)
+		}
+	}
+}
+
+// cancelOnce never repeats a cancellation, because that could hide the loss of the first.
+func (s *actionScenario) cancelOnce(id string) {
+	s.service.update(id, func(r *sagaRecord) {
+		if !r.isCancelled {
+			r.logf("cancel")
+			r.isCancelled = true
+			s.service.counts["cancellations"]++
+			s.requireNoError(s.operator.Cancel(s.ctx, id))
+		}
+	})
+}
+
+// maxSkipsByPoint has the points at which a process freezes, and roughly how often a Drain passes each.
+var maxSkipsByPoint = map[stallPoint]int{beforeWrite: 50, inDo: 30, inUndo: 10, beforeRecord: 8, beforeKeep: 2, beforeDecision: 3}
+
+// drainUntil lets an idle process execute the latest deploy, and returns that process.
+func (s *actionScenario) drainUntil(point stallPoint) *sagaProcess {
+	s.drains++
+	i := s.IntN(len(s.idle))
+	if s.idle[i] == nil || s.idle[i].wasFrozen() {
+		s.idle[i] = s.newSagaProcess()
+	}
+	p := s.idle[i]
+	p.version = s.version
+	p.drain(point, s.IntN(max(maxSkipsByPoint[point], 1)))
+	s.listRuns()
+	return p
+}
+
+// drainWithFault kills or stalls a process. Usually another process, with other code, then takes its runs over.
+func (s *actionScenario) drainWithFault() {
+	point, fault := pick(s.dice, slices.Sorted(maps.Keys(maxSkipsByPoint))...), pick(s.dice, "kills", "kills", "stalls")
+	p := s.drainUntil(point)
+	if !p.wasFrozen() {
+		return
+	}
+	s.service.count(fault)
+	var held []string
+	for _, id := range s.selectRuns(func(run mongostore.Summary) bool { return run.Status == "RUNNING" }) {
+		s.service.update(id, func(r *sagaRecord) {
+			r.logf("the test %s %s %s", fault, p, point)
+			r.isDisturbed, r.mayGetLateWrites = true, r.mayGetLateWrites || fault == "stalls"
+			if r.lastProcess == p {
+				held = append(held, id)
+				s.service.counts["runs hit by "+fault]++
+			}
+		})
+	}
+	s.signalAndCancel(10)
+	if s.chance(70) {
+		s.deployNewFunctions()
+	}
+	if s.chance(80) {
+		s.endLeases(held, fault == "kills" || s.chance(30))
+		s.drainUntil(nowhere)
+	}
+	if fault == "stalls" {
+		p.release()
+	}
+}
+
+// endLeases can leave the clock alone. A stalled process then still trusts its last read of the lease.
+func (s *actionScenario) endLeases(ids []string, byTime bool) {
+	if byTime {
+		s.clock.Advance(leaseFor + time.Second)
+		return
+	}
+	for _, id := range ids {
+		_, err := s.operator.Store().Interrupt(s.ctx, id)
+		s.requireNoError(err)
+		_, err = s.operator.Store().RetryNow(s.ctx, id)
+		s.requireNoError(err)
+	}
+}
+
+// finishSagas requires that every run finishes without a further deploy. It cancels only blocked runs.
+func (s *actionScenario) finishSagas() {
+	for range maxFinishingRounds {
+		if s.drainUntil(nowhere); len(s.selectRuns(isUnfinished)) == 0 {
+			return
+		}
+		s.signalAndCancel(0)
+		s.clock.Advance(4 * leaseFor)
+	}
+	for _, id := range s.selectRuns(isUnfinished) {
+		s.service.update(id, func(r *sagaRecord) { r.reportIf(true, "the run never finishes") })
+	}
+	s.stopAtViolation()
+}
+
+func (s *actionScenario) listRuns() {
+	before := s.runs
+	s.runs = map[string]mongostore.Summary{}
+	for run, err := range s.operator.Store().All(s.ctx, mongostore.ListOptions{}) {
+		s.requireNoError(err)
+		if s.runs[run.ID] = run; run.Version == before[run.ID].Version {
+			continue
+		}
+		s.service.update(run.ID, func(r *sagaRecord) {
+			if r.logf("  the run is %s %s %q", run.Status, run.ActivePath, run.Outcome); isSuspended(run) && run.ActivePath == blocked {
+				r.checkBlockedRun(run)
+			}
+		})
+	}
+	s.stopAtViolation()
+}
+
+func (s *actionScenario) stopAtViolation() {
+	s.service.mu.Lock()
+	defer s.service.mu.Unlock()
+	if v := s.service.violations; len(v) > 0 {
+		s.t.Fatalf("invariant violated by %s:\n%s", v[0].id, strings.Join(v[0].lines, "\n"))
+	}
+}
