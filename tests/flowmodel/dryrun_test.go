@@ -125,6 +125,20 @@ func (x *execution) missedCalls() (checkpoint, stop, mustFinishStep bool) {
 	return checkpoint, stop, mustFinishStep
 }
 
+// mayRefusePayment reports whether c is a payment that has not begun, and the code of x lacks a call of the run, but no begun payment.
+func (x *execution) mayRefusePayment(c *call) bool {
+	r := x.record
+	for name, other := range x.scenario.program.calls {
+		// The attempt of an engine that has stalled may not be stored.
+		hasBegun := slices.ContainsFunc(r.step(x.Round, name).attempts, func(a *attempt) bool { return !a.execution.session.hasStalled.Load() })
+		if hasBegun && other.ignoresCancel && (other == c || other.absentIn[x.version]) {
+			return false
+		}
+	}
+	missesCheckpoint, missesStop, _ := x.missedCalls()
+	return c.ignoresCancel && (missesCheckpoint || missesStop)
+}
+
 // hasExtraCall reports whether the latest execution of the run was allowed an extra call that matches.
 func (r *runRecord) hasExtraCall(matches func(*call) bool) bool {
 	return r.latest != nil && slices.ContainsFunc(r.latest.extraCalls, matches)

@@ -70,7 +70,7 @@ func callNameOf(name string) string { return name[strings.LastIndex(name, " ")+1
 // checkSuspendedRuns requires that no run waits for something that has happened. An engine has just drained.
 func (s *scenario) checkSuspendedRuns() {
 	for _, id := range s.selectRuns(func(run mongostore.Summary) bool { return isSuspended(run) && !isPaused(run) }) {
-		if s.isBlockedByAddedWait(id) || s.isBlockedByExtraWait(id) {
+		if s.isBlockedByAddedWait(id) || s.isBlockedByExtraWait(id) || s.isBlockedByExtraPayment(id) {
 			continue
 		}
 		s.checkWaitsForSlots(id)
@@ -99,6 +99,16 @@ func (s *scenario) isBlockedByExtraWait(id string) (isBlocked bool) {
 			return c.kind == kindWait && strings.Contains(run.Outcome, "wait for signal "+strconv.Quote(c.signal))
 		}
 		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.hasExtraCall(isCause) })
+	}
+	return isBlocked
+}
+
+// isBlockedByExtraPayment reports whether a cancelled run is rightly blocked, because its search for removed calls would begin a payment.
+func (s *scenario) isBlockedByExtraPayment(id string) (isBlocked bool) {
+	_, name, _ := strings.Cut(s.runs[id].Outcome, `would begin the payment "`)
+	name, _, _ = strings.Cut(name, `"`)
+	if c := s.program.calls[name]; c != nil && s.runs[id].ActivePath == blocked { // a refund is not among those calls
+		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.cancelled.position > 0 && r.latest.mayRefusePayment(c) })
 	}
 	return isBlocked
 }

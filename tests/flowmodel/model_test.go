@@ -50,7 +50,7 @@ func TestExtraCallsAfterCancel(t *testing.T) {
 	server := mongotest.ReplicaSet(t)
 	for name, test := range map[string]struct{ seed, index uint64 }{
 		"step after a removed step that must finish": {12, 66},
-		"wait that was the last guess":               {14, 10},
+		"payment after an extra call":                {14, 10},
 		"child after a missed stop":                  {23, 90},
 		"retry after a missed stop":                  {816283569, 58},
 	} {
@@ -59,6 +59,12 @@ func TestExtraCallsAfterCancel(t *testing.T) {
 			newScenario(t, server, test.seed, test.index).run()
 		})
 	}
+	t.Run("wait that was the last guess", func(t *testing.T) {
+		t.Parallel()
+		s := newScenario(t, server, 14, 10)
+		s.program.calls["charge3"].ignoresCancel = false // a payment would block the run before the wait
+		s.run()
+	})
 }
 
 func runScenarios[S interface{ run() }](

@@ -161,6 +161,9 @@ func (s *scenario) finishAllRuns() {
 			return
 		}
 		for _, id := range unfinished {
+			if s.isBlockedByExtraPayment(id) { // no single version of the code may have all the calls that the run has made
+				s.terminateRun(id)
+			}
 			for _, wait := range s.pendingWaits(id) {
 				if wait.Until.IsZero() {
 					s.sendSignal(id, signalOf(wait))
