@@ -32,7 +32,7 @@ type sagaProcess struct {
 
 func (s *actionScenario) newSagaProcess() *sagaProcess {
 	s.processCount++
-	ctx, stop := context.WithCancel(s.ctx)
+	ctx, stop := context.WithCancel(s.enginesCtx)
 	p := &sagaProcess{number: s.processCount, scenario: s, service: s.service, ctx: ctx, gate: newGate(), frozen: make(chan struct{})}
 	client := s.server.Client(s.t, options.Client().SetMonitor(p.gate.monitor()))
 	cfg := mongostore.Config{Database: s.db, Clock: s.clock, OpTimeout: mongotest.Timeout, OutcomeTimeout: mongotest.Timeout}
@@ -111,6 +111,7 @@ func (p *sagaProcess) drain(point stallPoint, skip int) {
 		p.gate.awaitSilence()
 	case err := <-ended:
 		p.gate.open()
+		p.scenario.stopAtViolation()
 		p.scenario.requireNoError(err)
 	}
 }

@@ -11,7 +11,8 @@ import (
 
 // sagaService is a fake idempotent service. Its ledger is the oracle of TestActionModel, and it checks each call as it happens.
 type sagaService struct {
-	seed uint64
+	seed        uint64
+	stopEngines func() // after a violation, because a faulty engine may never become idle
 
 	mu         sync.Mutex
 	position   int // orders the events, and is the source of results
@@ -84,12 +85,17 @@ func (r *sagaRecord) reportIf(isViolated bool, format string, args ...any) {
 	if isViolated {
 		r.logf("VIOLATION: "+format, args...)
 		r.service.violations = append(r.service.violations, r)
+		r.service.stopEngines()
 	}
 }
+
+// maxLinesPerRun is far more than any run logs.
+const maxLinesPerRun = 1000
 
 func (s *sagaService) beginFunction(p *sagaProcess, id string, round int, code []statement) {
 	s.update(id, func(r *sagaRecord) {
 		r.logf("%s replays round %d: %v", p, round, code)
+		r.reportIf(len(r.lines) > maxLinesPerRun, "the function is replayed endlessly")
 		r.reportIf(r.isUndoing && !p.wasFrozen(), "the function was called after an undo")
 		r.round, r.lastProcess = max(r.round, round), p
 	})

@@ -1,6 +1,7 @@
 package flowmodel
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -51,6 +52,7 @@ func TestActionModel(t *testing.T) {
 
 type actionScenario struct {
 	*scenario
+	enginesCtx   context.Context
 	service      *sagaService
 	sagas        *flow.Workflow[sagaInput, []string]
 	idle         [2]*sagaProcess // two, so that cached histories become outdated; nil until needed
@@ -63,6 +65,7 @@ func newActionScenario(t *testing.T, server *mongotest.Server, seed, index uint6
 	s := &actionScenario{scenario: newEmptyScenario(t, server, seed, index, theme{}), addToTotal: addToTotal}
 	s.service = &sagaService{seed: s.Uint64(), runs: map[string]*sagaRecord{}, keys: map[string]bool{}, counts: map[string]int{}}
 	s.setUpDatabase(seed, index)
+	s.enginesCtx, s.service.stopEngines = context.WithCancel(s.ctx)
 	s.sagas = flow.Register[sagaInput, []string](s.operator, "saga", nil)
 	return s
 }
