@@ -48,20 +48,23 @@ func RegisterAction[In, Out any](
 	def.do = func(ctx context.Context, runID string, input payload) (payload, error) {
 		in, err := decodeAs[In](e, input)
 		if err != nil {
-			return payload{}, retryableCodecError(err)
+			return payload{}, invalid("in", err.Error())
 		}
 		out, err := do(ctx, in)
 		if err != nil {
 			return payload{}, err
 		}
 		result, err := encodeAs[Out](e, runID, "result", out, maxStepResultBytes)
-		return result, retryableCodecError(err)
+		if err != nil { // keep only the text, because a Permanent error of a Codec would mean that the action has had no effect
+			return payload{}, errors.New(err.Error())
+		}
+		return result, nil
 	}
 	def.undo = func(ctx context.Context, input, result payload) error {
 		in, inErr := decodeAs[In](e, input)
 		out, outErr := decodeAs[Out](e, result)
 		if err := cmp.Or(inErr, outErr); err != nil {
-			return retryableCodecError(err)
+			return fmt.Errorf("the action's input or result %w", err)
 		}
 		return undo(ctx, in, out)
 	}
@@ -78,14 +81,6 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 		err = invalid("opts", "must not set MaxAttempts, IgnoreCancel, Interruptible or MayRepeatAfterCrash")
 	}
 	return o.withDefaults(StepOptions{Timeout: defaults.Timeout, Backoff: defaults.Backoff, Ticket: defaults.Ticket}), err
-}
-
-// retryableCodecError keeps only the text of err. If a Codec returned a Permanent error, the action would seem to have had no effect.
-func retryableCodecError(err error) error {
-	if err == nil {
-		return nil
-	}
-	return errors.New("the action's input or result: " + err.Error())
 }
 
 // Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions.

@@ -41,14 +41,10 @@ func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
 	return o
 }
 
-func (a *activation) isWorkflowRegistered() bool {
-	return a.workflowsByName[a.initial.DefinitionID] != nil
-}
-
 // checkRegistrations returns a bug if this engine lacks a function that the run may need. An engine without an open action must not call
 // the workflow function, because its code does not know of that effect.
 func (a *activation) checkRegistrations() error {
-	if !a.isWorkflowRegistered() && !a.initial.IsUndoing() {
+	if a.workflowsByName[a.initial.DefinitionID] == nil && !a.initial.IsUndoing() {
 		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}
 	}
 	for _, action := range a.actions() {

@@ -107,7 +107,7 @@ func (tc *ticketChanges) beginActivation() error {
 			return err
 		}
 	}
-	if own, _ := a.initial.OwnTicket(); a.isWorkflowRegistered() {
+	if own, _ := a.initial.OwnTicket(); a.checkRegistrations() == nil {
 		tc.markBegun(own)
 	}
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // the syncer frees any slot that a completed step has kept after a crash

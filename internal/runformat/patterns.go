@@ -10,5 +10,5 @@ const (
 	// ParentQueuePattern captures ParentLink.Queue. It does not match if the parent is in the default queue, whose name is empty.
 	ParentQueuePattern = `"parent":\{"queue":"([^"]*)","generation"`
 	// UnreachedPaymentsPattern matches if State.UnreachedPayments has an entry. The state of a Map with that name begins with a number.
-	UnreachedPaymentsPattern = `,"unreached_payments":\{"(?:[^"\\]|\\.)*":"`
+	UnreachedPaymentsPattern = `,"unreached_payments":\{"[^"\\]*(?:\\.[^"\\]*)*":"`
 )
