@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -137,14 +136,6 @@ func (a *activation) newActionStep(name, action string) *step {
 }
 
 func (s *step) needsRecord() bool { return s.encodeInput != nil }
-
-// precedesUnfinishedAction reports whether a crashed process was inside an action, and so not in the current call, which has no sibling.
-func (c *Context) precedesUnfinishedAction() bool {
-	a := c.activation
-	return !c.cancelGuard.allowsCancel() && len(c.path) == 0 && slices.ContainsFunc(openSteps(a.actions()), func(step string) bool {
-		return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step])) == nil
-	})
-}
 
 // recordAction stores the action's name and input before its first attempt.
 func (c *Context) recordAction(s *step) {

@@ -52,7 +52,7 @@ func (g *cancelGuard) attemptFailed() { g.mayCancelStep = true }
 func (g *cancelGuard) foundInterruptedAttempt() { g.mayCancelStep = false }
 
 // foundStepWaiting allows cancelling a step that is in a backoff or waits for a slot, because no process attempts a step while it waits.
-// The same holds for an action without a record, and for a step that a deploy has put before an unfinished action.
+// The same holds for an action without a record.
 func (g *cancelGuard) foundStepWaiting() { g.mayCancelStep = true }
 
 // reachedPipelinedStep records that the next step has MayRepeatAfterCrash and no checkpoint. If a crashed process may have executed this

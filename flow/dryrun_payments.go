@@ -42,8 +42,11 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
-	// A payment that may have begun must finish, or nothing undoes it. But a crash must not lift the block.
-	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !a.initial.Blocked.Pending {
+	bug := bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
+		"restore those calls, or terminate the run", s.name)
+	// A payment that may have begun must finish, or nothing undoes it. But a crash must not lift this block.
+	isBlocked := a.initial.Blocked.Error == toStorableText(bug.Error())
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !isBlocked {
 		return
 	}
 	if l.isOutdated(a.history) {
@@ -55,7 +58,6 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)
 	})
 	if isGuessed {
-		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-			"restore those calls, or terminate the run", s.name))
+		c.stopIf(bug)
 	}
 }

@@ -107,7 +107,7 @@ func (a *activation) commitOutcome(o outcome) error {
 			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
-			bug = &bugError{message: "the state of the pending calls does not fit the run: " + err.Error()}
+			bug = &bugError{message: "the result or the state of the pending calls does not fit the run: " + err.Error()}
 			a.locked(func() {
 				a.calls.revertLocked(a.initial.Calls)
 				a.attempts.dropFailuresLocked()

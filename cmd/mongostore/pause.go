@@ -92,7 +92,8 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	case verdict == runquery.SkipWaitingForSlot:
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
 	case s.Status == runformat.Failed:
-		return nil, cannotChange(name+" has finished as FAILED", "only a run that ended with a failed step can be resumed, but not after undos")
+		return nil, cannotChange(name+" has finished as FAILED",
+			"only a run that ended with a failed step can be resumed, unless it had open actions")
 	case !s.FinishedAt.IsZero(): // also if the status is damaged, so that a script does not take the run for resumed
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}

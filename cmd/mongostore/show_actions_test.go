@@ -54,7 +54,7 @@ func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
 	s.drain(t)
 	shown = s.requireRun(t, "show -flow trip", exitOK, "FAILED", "undone actions: flight, hotel, car\n")
 	require.NotRegexp(t, "undoing|mongostore resume", shown.out)
-	s.requireRun(t, "resume -flow -yes trip", exitProblemFound, "but not after undos")
+	s.requireRun(t, "resume -flow -yes trip", exitProblemFound, "unless it had open actions")
 }
 
 func TestCommandsFindUnreachedPayments(t *testing.T) {

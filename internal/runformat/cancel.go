@@ -13,11 +13,12 @@ type CancelReceipt struct {
 	Ended   bool          `json:"ended,omitempty"` // ContinueAsNew has since ended the cancellation
 }
 
-// ExplainCancellation says why a run is unfinished although a call has returned ErrCancelled. It returns "" for any other run.
+// ExplainCancellation says why a run is unfinished although a call has returned ErrCancelled. It returns "" for any other run, and
+// for one that is undoing its actions, which an operator should not be advised to terminate.
 func (s *State) ExplainCancellation(status string) string {
 	receipt := s.CancelReceipt
 	switch {
-	case IsFinished(status) || receipt.Call == "" || receipt.ValidIn != s.Generation:
+	case IsFinished(status) || s.IsUndoing() || receipt.Call == "" || receipt.ValidIn != s.Generation:
 		return ""
 	case receipt.Ended:
 		return fmt.Sprintf("%q received an earlier cancellation, but the workflow continued as new", receipt.Call)

@@ -101,7 +101,7 @@ func (s *saga) ifChecked(name string, then ...call) call {
 	}
 }
 
-func TestAddedStockCheckDoesNotOutrunCancelOfARunWithAnAction(t *testing.T) {
+func TestRunWithAnActionCancelsAnAddedCheckUnlessItMayHaveBegun(t *testing.T) {
 	t.Parallel()
 	for state, prepare := range chargedOrders {
 		t.Run(state, func(t *testing.T) {
@@ -110,6 +110,10 @@ func TestAddedStockCheckDoesNotOutrunCancelOfARunWithAnAction(t *testing.T) {
 				s.deploy(func(*flow.Context) error { replays++; return nil }, s.ifChecked("stock", prepare(s, inOrder()), awaitParcel))
 				s.cancel()
 				s.advance(time.Minute)
+				if state == "killed in do" || state == "killed in an item" { // nothing proves that no crashed process has begun the check
+					s.requireOutcome("CANCELLED", "charge a", "stock", "refund a")
+					return
+				}
 				require.Equal(t, []string{"charge a", "refund a"}, s.effects.all())
 				require.LessOrEqual(t, replays, 1)
 				require.NotContains(t, s.log.String(), "no longer reaches")

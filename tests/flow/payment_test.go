@@ -114,6 +114,19 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 	}
 }
 
+func TestUnrelatedBlockDoesNotHideAPaymentThatACrashedProcessBegan(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		order := inOrder(s.payment("pay"), s.ifChecked("ship"))
+		s.begin(s.step("ask"), sleepFor("approval", time.Minute), order)
+		s.clock.Advance(time.Minute)
+		s.beginAndFreezeIn("pay", order)
+		s.drain(s.newEngine()) // lacks the workflow
+		s.deploy(order)
+		s.cancel()
+		require.Contains(t, s.checkpoints(s.e, "r"), "step pay: result")
+	})
+}
+
 func TestRefundAfterAnExtraCallIsNotBlocked(t *testing.T) {
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.step("removed"), s.handWrittenOrder)
