@@ -171,11 +171,11 @@ func (s *actionScenario) drainWithFault() {
 	}
 	s.service.count(fault)
 	var held []string
-	for _, id := range s.selectRuns(func(run mongostore.Summary) bool { return run.Status == "RUNNING" }) {
+	for _, id := range s.selectRuns(s.isRunningOrLeased) {
 		s.service.update(id, func(r *sagaRecord) {
 			r.logf("the test %s %s %s", fault, p, point)
 			r.isDisturbed, r.mayGetLateWrites = true, r.mayGetLateWrites || fault == "stalls"
-			if r.lastProcess == p {
+			if r.lastProcess == p && s.runs[id].Status == "RUNNING" {
 				held = append(held, id)
 				s.service.counts["runs hit by "+fault]++
 			}
@@ -192,6 +192,16 @@ func (s *actionScenario) drainWithFault() {
 	if fault == "stalls" {
 		p.release()
 	}
+}
+
+// isRunningOrLeased includes a suspended run whose lease the frozen process has yet to release. Its next activation also follows a crash.
+func (s *actionScenario) isRunningOrLeased(run mongostore.Summary) bool {
+	if !isSuspended(run) {
+		return run.Status == "RUNNING"
+	}
+	stored, err := s.operator.Store().Inspect(s.ctx, run.ID)
+	s.requireNoError(err)
+	return !stored.LeasedUntil.IsZero()
 }
 
 // endLeases can leave the clock alone. A stalled process then still trusts its last read of the lease.
