@@ -202,7 +202,9 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 		r.FirstInput = payload{}
 	}
 	r.Result = o.value
-	r.finish(ch, o.status, o.message)
+	if r.finish(ch, o.status, o.message); o.status == runformat.Failed {
+		r.FailedIn = r.Generation
+	}
 	r.setFailedCalls(o.failedCalls)
 	r.dropTickets(func(ticket) bool { return true })
 }

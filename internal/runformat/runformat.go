@@ -103,6 +103,7 @@ type GenerationState struct {
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
 	Undoing           Undoing              `json:"undoing,omitzero"`
+	FailedIn          bson.ObjectID        `json:"failed_in,omitzero"` // a generation whose function has failed
 }
 
 // Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,

@@ -49,7 +49,8 @@ func (h *History) Actions(status string, run *runformat.GenerationState) (action
 			state = runformat.ActionUndoing
 		case h.keptSteps[step], outcome != nil && status == runformat.Done:
 			state = runformat.ActionKept
-		case isDecided != nil, status == runformat.Done, status == runformat.Cancelled:
+		case isDecided != nil, status == runformat.Done, status == runformat.Cancelled,
+			outcome == nil && status == runformat.Failed && run.FailedIn == run.Generation && !run.WasResumed():
 			continue // a former lease holder has stored the record too late, and has made no attempt
 		}
 		actions = append(actions, Action{Step: step, Action: record.Action, State: state})

@@ -127,6 +127,7 @@ func TestStalledProcessDoesNotActOnALateRecord(t *testing.T) {
 
 		require.Contains(t, s.checkpoints(s.e, "r"), "action a: action")
 		s.requireOutcome("FAILED")
+		s.requireActions()
 	})
 }
 

@@ -188,6 +188,19 @@ func TestTerminateLogsOpenActionsAndABugUndoesNothing(t *testing.T) {
 	})
 }
 
+func TestUnfinishedActionStaysOpenAfterResumeAndTerminate(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.decline("charge a")
+		s.begin(s.charge("a"))
+		s.replies.Clear()
+		s.loseReplies("charge a")
+		require.NoError(t, s.e.Resume(s.ctx(), "r"))
+		s.drain(s.e)
+		require.NoError(t, s.e.Terminate(s.ctx(), "r", ""))
+		s.requireActions("a open")
+	})
+}
+
 func TestRunStartsOverOnlyAfterItsLastUndo(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.decline("refund a")

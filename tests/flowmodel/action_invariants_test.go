@@ -40,8 +40,8 @@ func (r *sagaRecord) checkFinishedRun(d *flow.Description, reached []string) {
 	described := map[string]flow.ActionInfo{}
 	for _, action := range d.Actions {
 		described[action.Step] = action
-		// A former lease holder can store a record after the run has failed, or after the action was cancelled.
-		mayBeLate := r.mayGetLateWrites && (action.State == "failed" || action.State == "open" && status == "FAILED")
+		// A former lease holder can store a record after the action was cancelled.
+		mayBeLate := r.mayGetLateWrites && action.State == "failed"
 		r.reportIf(r.entries[action.Step] == nil && !mayBeLate, "Describe lists %v, which was never called", action)
 		if r.entries[action.Step] == nil {
 			counts["late records described as "+action.State]++
