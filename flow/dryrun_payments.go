@@ -42,11 +42,10 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
-	bug := bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-		"restore those calls, or terminate the run", s.name)
-	// A payment that may have begun must finish, or nothing undoes it. But a crash must not lift this block.
-	isBlocked := a.initial.Blocked.Error == toStorableText(bug.Error())
-	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !isBlocked {
+	// A payment that a crashed process may have begun must finish, or nothing undoes it. Once the run has stored an extra call, which the
+	// block does too, a crash changes nothing: that process would have been blocked as well.
+	isSearching := a.initial.ExtraCallIn == a.initial.Generation
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !isSearching {
 		return
 	}
 	if l.isOutdated(a.history) {
@@ -54,10 +53,11 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	}
 	isGuessed, isFirst := false, len(a.begunSteps(runformat.PaymentRole, "")) == 0
 	a.locked(func() {
-		followsExtraCall := dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation
+		followsExtraCall := dr.hasMetExtraCall || isSearching
 		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)
 	})
 	if isGuessed {
-		c.stopIf(bug)
+		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
+			"restore those calls, or terminate the run", s.name))
 	}
 }

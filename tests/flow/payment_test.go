@@ -101,6 +101,7 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 				p := newFreezingProcess(s.fixture) // a crash does not lift the block
 				registerProcedure(p.Engine, "w", func(*flow.Context) error { p.freeze(); return nil })
 				require.True(s.t, p.drainUntilFrozen(1))
+				s.drain(s.newEngine()) // nor does another cause, here an unknown workflow
 				s.advance(time.Minute)
 				s.advance(time.Minute)
 				s.requireBlocked(`would begin the payment "pay"`, effects...)
