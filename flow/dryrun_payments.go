@@ -36,16 +36,14 @@ func (dr *dryRunner) applyLocked(r *run) {
 
 // blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call, although the dry run has missed no payment. If a
 // deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order. The run's first payment
-// is also blocked after an extra call. A later one is not, because it may be a refund.
+// is also blocked after an extra call. A later one is not, because it may be a refund. A crash leaves no evidence of a first attempt, so
+// it makes no exception, and the operator decides.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
-	// A payment that a crashed process may have begun must finish, or nothing undoes it. Once the run has stored an extra call, which the
-	// block does too, a crash changes nothing: that process would have been blocked as well.
-	isSearching := a.initial.ExtraCallIn == a.initial.Generation
-	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun || !c.cancelGuard.allowsCancel() && !isSearching {
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun { // it must finish, or nothing undoes it
 		return
 	}
 	if l.isOutdated(a.history) {
@@ -53,11 +51,11 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	}
 	isGuessed, isFirst := false, len(a.begunSteps(runformat.PaymentRole, "")) == 0
 	a.locked(func() {
-		followsExtraCall := dr.hasMetExtraCall || isSearching
+		followsExtraCall := dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation
 		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)
 	})
 	if isGuessed {
 		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-			"restore those calls, or terminate the run", s.name))
+			"restore those calls, or check that no crashed process has made the payment and then terminate the run", s.name))
 	}
 }

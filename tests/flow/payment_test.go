@@ -115,15 +115,17 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 	}
 }
 
-func TestUnrelatedBlockDoesNotHideAPaymentThatACrashedProcessBegan(t *testing.T) {
+func TestBlockedPaymentThatACrashedProcessBeganFinishesOnceTheCallsAreRestored(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		order := inOrder(s.payment("pay"), s.ifChecked("ship"))
-		s.begin(s.step("ask"), sleepFor("approval", time.Minute), order)
-		s.clock.Advance(time.Minute)
-		s.beginAndFreezeIn("pay", order)
-		s.drain(s.newEngine()) // lacks the workflow
-		s.deploy(order)
+		s.beginAndFreezeIn("pay", s.step("ask"), order)
+		s.deploy(order, rejectOrder)
 		s.cancel()
+		s.requireBlocked("check that no crashed process has made the payment", "ask", "pay")
+
+		s.deploy(s.step("ask"), order)
+		s.advance(time.Minute)
+
 		require.Contains(t, s.checkpoints(s.e, "r"), "step pay: result")
 	})
 }
