@@ -37,7 +37,7 @@ func (dr *dryRunner) applyLocked(r *run) {
 // blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call, although the dry run has missed no payment. If a
 // deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order. The run's first payment
 // is also blocked after an extra call. A later one is not, because it may be a refund. A crash leaves no evidence of a first attempt, so
-// it makes no exception, and the operator decides.
+// the operator must check for one.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
@@ -56,6 +56,6 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	})
 	if isGuessed {
 		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-			"restore those calls, or check that no crashed process has made the payment and then terminate the run", s.name))
+			"check that no crashed process has made the payment, and then restore those calls or terminate the run", s.name))
 	}
 }
