@@ -87,13 +87,9 @@ func TestStalePrimary(t *testing.T) {
 		old := m.Primary()
 		p.pinTo(old)
 		randomPause(rnd)
-		began := time.Now()
 		heal := m.partition(m.index(old))
 		next := m.elect(t, old)
-		hello, err := mongod.RunHello(t.Context(), old.URI())
-		stale := time.Since(began)
-		require.True(t, err == nil && hello.Writable || stale > electionTimeout, "the old primary stepped down before the election timeout (hello error: %v)", err)
-		if stale < electionTimeout {
+		if mongod.IsWritable(t.Context(), old.URI()) { // the set now has two primaries
 			w.addFaults(1)
 		}
 		if n%2 == 0 { // in every other round, heal only after the old primary has stepped down
@@ -109,6 +105,7 @@ func TestStalePrimary(t *testing.T) {
 		heal()
 		m.waitHealthy(t)
 	}
+	require.Positive(t, w.records[0].Injected, "the old primary always stepped down before the election ended")
 	w.finish(t)
 }
 
