@@ -41,6 +41,7 @@ type activation struct {
 	position      replayPosition
 	clean         cleanState
 	signals       signalState
+	publisher     publisher
 	tickets       ticketChanges
 	children      childSet
 	maps          mapStates
@@ -54,7 +55,7 @@ func (e *Engine) newActivation(ctx context.Context) *activation {
 	a.branches = newBranchSet(ctx, &a.stateMu)
 	a.calls.mu, a.clean.mu, a.interruptions.mu = &a.stateMu, &a.stateMu, &a.stateMu
 	a.view.activation, a.pipeline.activation, a.syncer.activation, a.position.activation = a, a, a, a
-	a.signals.activation, a.tickets.activation, a.children.activation, a.dryRuns.activation = a, a, a, a
+	a.signals.activation, a.tickets.activation, a.children.activation, a.dryRuns.activation, a.publisher.activation = a, a, a, a, a
 	return a
 }
 

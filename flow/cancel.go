@@ -3,10 +3,51 @@ package flow
 import (
 	"cmp"
 	"strings"
+	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/wait"
 )
+
+// Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, and the reason from Engine.CancelWith. After
+// StartOptions.Timeout, it returns the deadline and no reason. A child of StartChild inherits both from its parent. The results are zero
+// until a call of this branch has returned ErrCancelled, so they are the same on every replay.
+func (c *Context) Cancellation() (at time.Time, reason string) {
+	c.beginExclusiveUse()
+	defer c.endExclusiveUse()
+	var cause cancellation
+	if a := c.activation; c.sawCancel && a.dryRuns.isActive() {
+		cause = a.cancellationOf(a.initial)
+	} else if c.sawCancel {
+		c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
+			cause, mustCommit = a.cancellationOf(r), r.CurrentCancellation().At.IsZero() // store a missing time, so that all replays agree
+			r.Cancelled = cause
+			return mustCommit
+		}))
+	}
+	return cause.At, cause.Reason
+}
+
+// cancellationOf returns the cancellation that a call has received. An earlier release stores none, so that call's time applies then.
+func (a *activation) cancellationOf(r *run) cancellation {
+	var at time.Time
+	a.locked(func() {
+		if r.TimedOut || !r.Cancel { // a child with a faster clock can report the deadline first
+			at = wait.EarlierDeadline(r.Deadline, r.Parent.Deadline)
+		} else if cp := a.history.Get(a.calls.cancelReceiver); cp != nil && cp.Kind == runlog.KindCancelled {
+			at = cp.At
+		}
+	})
+	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), Restarts: r.Restarts})
+}
+
+// markCancelled cancels r, unless it is cancelled already.
+func (r *run) markCancelled(at time.Time, reason string) {
+	if !r.Cancel {
+		r.Cancel, r.Cancelled = true, cancellation{At: at, Reason: reason, Restarts: r.Restarts}
+	}
+}
 
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a completed step is not
 // cancelled. Otherwise the workflow function would return before it replays that step, and would never undo the step's effect.

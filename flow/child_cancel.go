@@ -14,11 +14,13 @@ import (
 // childCancellation is a request to cancel the attached children of one generation of a run.
 type childCancellation struct {
 	runformat.Family
+	cause        cancellation // the parent's, or zero
 	beforeCancel func() error // optional; called before each child is cancelled, and an error leaves that child unchanged
 }
 
 func (r *run) childCancellation() childCancellation {
-	return childCancellation{Family: runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}}
+	family := runformat.Family{ParentID: r.ID, Generation: r.Generation, Queues: r.ChildQueues}
+	return childCancellation{Family: family, cause: r.CurrentCancellation()}
 }
 
 // emitEvent adds an event that cancels the children. It is delivered after any current activation, so it covers children started meanwhile.
@@ -66,7 +68,7 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, rea
 
 // cancelChild cancels the run with the given ID, if it is still an attached child of f's parent. Another run may have reused the ID.
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
-	err := e.cancel(ctx, q, id, func(r *run) error {
+	err := e.cancel(ctx, q, id, f.cause, func(r *run) error {
 		link := &r.Parent
 		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
 		if !isAffected || reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
@@ -154,7 +156,7 @@ func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isUnfinishedIn(a.initial.Generation):
 		err = a.cancelChildren(ctx, f, parentEnded)
 	case err == nil && r.Cancel:
-		err = a.cancelChildren(ctx, f, parentCancelled)
+		err = a.cancelChildren(ctx, r.childCancellation(), parentCancelled)
 	}
 	if err != nil {
 		a.log.Warn("flow: failed to check the children of a run after its activation failed", "run", a.initial.ID, "error", err)

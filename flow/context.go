@@ -183,6 +183,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 // handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, or an invented checkpoint in a dry run.
 func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 	c.mapItem.endReplay()
+	c.activation.locked(func() { c.activation.publisher.releaseLocked(false) })
 	if c.activation.dryRuns.isActive() {
 		return c.activation.dryRuns.skipCall(c, name)
 	}

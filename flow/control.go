@@ -27,19 +27,23 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // its function is never called. A run that Resume has reopened still waits for its slot, because it may have effects to undo.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
-func (e *Engine) Cancel(ctx context.Context, id string) error {
-	return engineControl{e}.CancelIf(ctx, id, func(string, string, *runformat.State) error { return nil })
+func (e *Engine) Cancel(ctx context.Context, id string) error { return e.CancelWith(ctx, id, "") }
+
+// CancelWith is like Cancel, and stores a reason for Context.Cancellation and for operators. Only the first cancellation's reason is kept.
+// Returns the errors of Cancel, and ErrInvalid unless reason is UTF-8 without NUL, of at most 1,024 bytes.
+func (e *Engine) CancelWith(ctx context.Context, id, reason string) error {
+	return engineControl{e}.CancelIf(ctx, id, reason, func(string, string, *runformat.State) error { return nil })
 }
 
 // cancel cancels a run of q. It first calls prepare with the run, and changes nothing if prepare returns an error.
-func (e *Engine) cancel(ctx context.Context, q *queue, id string, prepare func(*run) error) error {
+func (e *Engine) cancel(ctx context.Context, q *queue, id string, cause cancellation, prepare func(*run) error) error {
 	r := new(run)
 	err := q.updateInto(ctx, id, r, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
 		if err := prepare(r); err != nil {
 			return err
 		}
 		r.clearSignalStartFlags()
-		if r.Cancel = true; !r.finishIfCancelledBeforeStart(ch) {
+		if r.markCancelled(cmp.Or(cause.At, e.now()), cause.Reason); !r.finishIfCancelledBeforeStart(ch) {
 			r.forceWake(ch)
 		}
 		return nil
@@ -93,7 +97,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		return err
 	}
 	var terminated *run
-	err = e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+	err = e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
 		if terminated = r; runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}

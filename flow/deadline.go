@@ -30,6 +30,11 @@ func (r *run) isPastDeadline(now time.Time) bool {
 	return !deadline.IsZero() && !now.Before(deadline)
 }
 
+func (r *run) markTimedOut() {
+	r.markCancelled(r.pendingDeadline(), "")
+	r.TimedOut = true
+}
+
 // clearCancellation clears the cancellation of a run that continues. It removes an expired deadline, which would cancel the run again.
 func (r *run) clearCancellation() {
 	if r.TimedOut {
@@ -69,7 +74,7 @@ func (a *activation) commitTimeout() error {
 		if !r.isPastDeadline(now) {
 			return false
 		}
-		r.Cancel, r.TimedOut = true, true
+		r.markTimedOut()
 		r.Parent.Cancelled = !r.Parent.Deadline.IsZero() && !now.Before(r.Parent.Deadline)
 		r.Wakeups++ // forces another activation, because a branch that has already stopped at a wait must also see the cancellation
 		return true

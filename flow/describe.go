@@ -82,8 +82,8 @@ type RejectedSignal struct {
 type Checkpoint struct {
 	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
 	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>",
-	// "map <name>" for the start of a Map, or "version". An action has "action <name>" with its input, then "step <name>", and perhaps
-	// "undo <name>". "keep <name>" lists the steps that a Keep has kept, and is named after the last.
+	// "map <name>" for the start of a Map, "now <name>" or "version". An action has "action <name>" with its input, then "step <name>",
+	// and perhaps "undo <name>". "keep <name>" lists the steps that a Keep has kept, and is named after the last.
 	// Kind is "result", "error", "signal", "timeout", "cancelled", "action" or "keep". Error is the text of the last error, for "error".
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
@@ -101,10 +101,7 @@ type Checkpoint struct {
 // Decode decodes a step's or child's result, an action's input, or a signal's payload, into v.
 // Returns ErrDamaged if the checkpoint has no value or the value does not decode.
 func (c Checkpoint) Decode(v any) error {
-	if err := c.engine.decode(c.data, v); err != nil {
-		return &mongostore.DamagedError{ExecutionID: c.runID, Field: "checkpoint " + c.Name, Reason: "cannot be decoded: " + err.Error()}
-	}
-	return nil
+	return c.engine.decodeStored(c.runID, "checkpoint "+c.Name, c.data, v)
 }
 
 // Pending is a call that has not returned yet.

@@ -24,7 +24,7 @@ import (
 // an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
 // added wait, or a removed wait for a child or a slot. A blocked run waits only for its retry, so its former waits may not be compared.
 // A step that waits for a slot must keep the limit and the key of its Ticket. Each open action must be registered. For a run that is
-// undoing its actions, nothing else is checked, because its function is never called again.
+// undoing its actions, nothing else is checked, because its function is never called again. An added Now is no conflict.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {

@@ -65,7 +65,8 @@ type Engine struct {
 	log                *slog.Logger // Config.Logger, with repeated messages rate-limited
 	relay              *mongostore.Relay
 	transactions       *outbox.Store // used only for its Transaction method; it has no collections
-	resultWaiters      resultWaiters
+	waiters            runWaiters
+	loadsByRunID       sync.Map // the polls of Ask that are in flight
 	streams            *runlog.Streams
 	histories          runlog.HistoryCache
 	syncers            syncerRegistry
@@ -112,8 +113,8 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 // New returns an Engine that keeps its runs in the database of store. The names of its collections start with
 // Config.Prefix and "flow_", or "flow_<queue>_". New does no network I/O.
 //
-// Inputs, results and signals are encoded by Config.Codec, except that a json.RawMessage is stored as JSON text.
-// Names, labels and error texts are never encoded. Closing the store also waits for the engine's commands.
+// Inputs, results, signals, states and replies are encoded by Config.Codec, except that a json.RawMessage is stored as JSON text.
+// Names, keys, labels, reasons and error texts are never encoded. Closing the store also waits for the engine's commands.
 //
 // Returns ErrInvalid if store is nil or belongs to an Engine, or if a field of opts is invalid.
 func New(store *mongostore.Store, opts Options) (*Engine, error) {
@@ -261,7 +262,7 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 // handleTimer wakes the run. It sets no new timer, because the relay could remove a new timer along with the delivered one. It commits even
 // an unchanged run, so that the ack fails if r was a stale read. Otherwise the ack could remove a suspended run's only timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
-	return e.update(ctx, timer.ExecutionID, "", func(r *run, ch *mongostore.Changes) error {
+	return e.update(ctx, timer.ExecutionID, func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}
 		if r.isDelayed() && !timer.FireAt.Before(r.StartAt) {
 			r.endDelay(ch, e.now())

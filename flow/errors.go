@@ -12,7 +12,7 @@ import (
 
 // Sentinel errors. Test for them with errors.Is. The other errors of an Engine are those of package mongostore.
 var (
-	// ErrTimeout is returned by WaitForSignal and Select when nothing arrived in time. Handle.Result returns it, together
+	// ErrTimeout is returned by WaitForSignal, Answer and Select when nothing arrived in time. Handle.Result returns it, together
 	// with ErrCancelled, if StartOptions.Timeout has cancelled the run.
 	ErrTimeout = errors.New("flow: timeout")
 	// ErrCancelled is returned by one call in each unfinished branch after Engine.Cancel. A function that returns it,
@@ -20,8 +20,12 @@ var (
 	ErrCancelled = errors.New("flow: cancelled")
 	// ErrFinished is returned when a run cannot be changed because it has finished.
 	ErrFinished = runquery.ErrFinished
-	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them.
+	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them. Engine.Ask also
+	// returns it for 1,000 unanswered requests.
 	ErrTooManySignals = errors.New("flow: too many unread signals")
+	// ErrNoReply is returned by Engine.Ask when the run knows the key, but has no reply. The reply was evicted or could not be encoded, a
+	// WaitForSignal took the request, or Engine.Signal has used the key. The request may have been applied, so read Engine.State.
+	ErrNoReply = errors.New("flow: no reply")
 )
 
 // StepError reports that a step or a child has failed for good. It holds only the text of the cause, so that it is

@@ -19,6 +19,8 @@ func (a *activation) execute() outcome {
 	o := a.runRootBranch(func(root *Context) outcome {
 		result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
 		root.checkVersionOnFirstCall()
+		hasSucceeded := err == nil || asContinueAsNew(err) != nil
+		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })
 		return root.newOutcome(result, err)
 	})
 	if !o.returned || !a.history.HasActions() {

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/execstore/mongostore"
@@ -24,12 +25,12 @@ func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 
 // CancelIf cancels a run if check accepts it, and repeats check if the run changes before the commit. If the caller checked first and then
 // called Cancel, a new run with the same ID could replace the checked one in between, and be cancelled by mistake.
-func (e engineControl) CancelIf(ctx context.Context, id string, check func(string, string, *runformat.State) error) error {
+func (e engineControl) CancelIf(ctx context.Context, id, reason string, check func(string, string, *runformat.State) error) error {
 	ctx, err := validateIDAndContext(ctx, id)
-	if err != nil {
+	if err = cmp.Or(err, validateName("reason", cmp.Or(reason, "none"))); err != nil {
 		return err
 	}
-	return e.cancel(ctx, e.queue, id, func(r *run) error {
+	return e.cancel(ctx, e.queue, id, cancellation{Reason: reason}, func(r *run) error {
 		if err := check(r.DefinitionID, r.Status, &r.State); err != nil || !runformat.IsFinished(r.Status) {
 			return err
 		}

@@ -176,6 +176,9 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	a.locked(func() { next.Calls = a.calls.nextGenerationCalls })
 	next.InheritedCancel = r.Cancel
 	r.GenerationState = next
+	if r.Cancelled = r.CurrentCancellation(); !r.Cancelled.At.IsZero() {
+		r.Cancelled.Restarts++
+	}
 	r.Restarts++
 	r.activate(ch)
 }
@@ -185,12 +188,12 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	hasChildren := len(r.ChildQueues) > 0 && r.hasAttachedChildNotDone(a.history.All())
 	// A child can inherit r's deadline, so its timeout can end the function before r is marked as timed out. Mark r now.
 	if hasChildren && r.isPastDeadline(a.now()) && o.status != runformat.Done {
-		r.Cancel, r.TimedOut = true, true
+		r.markTimedOut()
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
 		o.message = toStorableText("timed out: " + o.message)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout cancelled nothing; clear it so that Resume can continue the run
-		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled = false, false, false, false
+		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled, r.Cancelled = false, false, false, false, cancellation{}
 	}
 	if o.status != runformat.Failed && !r.TimedOut {
 		r.clearSignalStartFlags()
@@ -218,6 +221,7 @@ func (a *activation) blockedState(bug *bugError) callState {
 }
 
 func (a *activation) afterCommit(r, finished *run, o outcome) {
+	defer a.waiters.notify(r) // last, so that Result returns after Options.OnFinish
 	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
 		a.logUnreachedCalls(cmp.Or(finished, r), o)
 	}

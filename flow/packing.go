@@ -56,6 +56,10 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 			a.log.Warn("flow: dropped the unread signals of a finished run to store its result", "run", r.ID, "signals", unread)
 		}
 	}
+	if errors.Is(err, mongostore.ErrTooLarge) && len(r.Requests) > 0 { // evict all replies, or they could keep the run from continuing
+		r.Requests = r.UnansweredRequests()
+		_, err = a.runs.Commit(ctx, r, ch)
+	}
 	return err
 }
 

@@ -15,6 +15,7 @@ const (
 	maxInputOrResultBytes = 4 << 20
 	maxStepResultBytes    = 15 << 20
 	maxUnreadSignalBytes  = 1 << 20
+	maxStateOrReplyBytes  = 64 << 10
 	maxUnreadSignals      = 1000
 )
 
@@ -108,6 +109,14 @@ func (e *Engine) decode(p payload, v any) error {
 		return e.userStore.Decode(append([]byte{}, p.Binary...), p.IsJSON, v) // a Codec may keep or modify the bytes
 	}
 	return errors.New("no value is stored")
+}
+
+// decodeStored is like decode, but returns ErrDamaged for the given field of the run.
+func (e *Engine) decodeStored(id, field string, p payload, v any) error {
+	if err := e.decode(p, v); err != nil {
+		return &mongostore.DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error()}
+	}
+	return nil
 }
 
 func decodeAs[T any](e *Engine, p payload) (v T, err error) {

@@ -73,10 +73,13 @@ func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
 
+func (p *replayPosition) hasReachedAllStopsLocked() bool {
+	return len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, func(name string) bool { return p.usedNames[name] })
+}
+
 // markAddedCallsLocked marks new calls as added by a deploy, if the replay met them before it got as far as earlier activations.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
-	isReached := func(name string) bool { return p.usedNames[name] }
-	if p.unreachedCountLocked() == 0 || len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, isReached) {
+	if p.unreachedCountLocked() == 0 || p.hasReachedAllStopsLocked() {
 		return
 	}
 	for name, call := range calls {

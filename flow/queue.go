@@ -50,9 +50,9 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 	return q, err
 }
 
-// update changes a run as mongostore.Store.Update does. key, if not empty, deduplicates the change.
-func (q *queue) update(ctx context.Context, id, key string, change func(*run, *mongostore.Changes) error) error {
-	return q.updateInto(ctx, id, new(run), mongostore.UpdateOptions{EventID: key}, change)
+// update changes a run as mongostore.Store.Update does.
+func (q *queue) update(ctx context.Context, id string, change func(*run, *mongostore.Changes) error) error {
+	return q.updateInto(ctx, id, new(run), mongostore.UpdateOptions{}, change)
 }
 
 // updateInto is like update, and leaves the stored run in r.

@@ -104,7 +104,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 		return err
 	}
 	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
-	r.Stream, r.UnreachedPayments = stream, old.UnreachedPayments
+	r.Stream, r.UnreachedPayments, r.Requests = stream, old.UnreachedPayments, old.requestsAfterRerun(q.clock.Now().UTC())
 	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
 	if old.Version > 0 {
 		r.Restarts = old.Restarts + 1

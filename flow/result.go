@@ -3,15 +3,10 @@ package flow
 import (
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Handle refers to the run with an ID, and after StartOptions.Rerun to the run that has replaced it. It is safe for concurrent use.
@@ -23,7 +18,7 @@ type Handle[Out any] struct {
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
-// once. Otherwise it polls, at intervals of a tenth of the time waited so far, from 20 ms to 1 s. In the first second
+// once. Otherwise it polls, at intervals of about a tenth of the time waited so far, from 20 ms to 1 s. In the first second
 // after Start, it does not poll while this engine executes the run. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
@@ -37,6 +32,8 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 	switch {
 	case err != nil:
 		return out, err
+	case r.DefinitionID != h.workflow:
+		return out, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, h.workflow))
 	case r.Status == runformat.Failed:
 		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: r.Outcome}
 	case r.Status == runformat.Cancelled && r.TimedOut:
@@ -50,84 +47,20 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 	return out, nil
 }
 
-const (
-	minResultPollInterval = 20 * time.Millisecond
-	maxResultPollInterval = time.Second
-)
-
 func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
-	e, workflow, id, createdAt := h.engine, h.workflow, h.id, h.createdAt
-	if ctx.Value(stepContextKey{}) != nil {
-		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild")
-	}
-	ctx, err := validateIDAndContext(ctx, id)
+	ctx, err := validateWaitForRun(ctx, h.id)
 	if err != nil {
 		return nil, err
 	}
-	finished, unregister := e.resultWaiters.register(id)
+	isOver := func(r *run) bool { return r.DefinitionID != h.workflow || runformat.IsFinished(r.Status) }
+	w, unregister := h.engine.waiters.register(h.id, func(r *run) bool { return r.Version >= h.minVersion && isOver(r) })
 	defer unregister()
-	began, poll := time.Now(), time.NewTimer(minResultPollInterval-time.Since(createdAt))
-	defer poll.Stop()
-	var backoff mongox.Backoff
-	for lastProblem := ""; ; {
+	load := func() (*run, error) {
+		if _, isHere := h.engine.activationsByRunID.Load(h.id); isHere && time.Since(h.createdAt) < maxResultPollInterval {
+			return nil, nil // no need to poll yet: this engine is executing the new run, and will notify w
+		}
 		r := new(run)
-		select {
-		case <-ctx.Done():
-			return nil, wait.WithLastProblem(ctx.Err(), lastProblem)
-		case r = <-finished:
-			if err = nil; r.Version < h.minVersion {
-				continue
-			}
-		case <-poll.C:
-			interval := min(max(time.Since(began)/10, minResultPollInterval), maxResultPollInterval)
-			poll.Reset(interval)
-			if _, isHere := e.activationsByRunID.Load(id); isHere && time.Since(createdAt) < maxResultPollInterval {
-				continue // no need to poll yet: this engine is executing the new run, and will send it on the channel finished
-			}
-			err = e.runs.Load(ctx, id, r)
-			poll.Reset(backoff.Delay(err, interval))
-		}
-		switch {
-		case runlog.IsFinalReadError(err):
-			return nil, err
-		case ctx.Err() != nil && err != nil:
-		case err != nil:
-			lastProblem = err.Error()
-		case r.DefinitionID != workflow:
-			return nil, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, workflow))
-		case runformat.IsFinished(r.Status):
-			return r, nil
-		default:
-			lastProblem = r.Outcome
-		}
+		return r, h.engine.runs.Load(ctx, h.id, r)
 	}
-}
-
-// resultWaiters hands a run that this engine has finished to the calls of Result that wait for it.
-type resultWaiters struct {
-	mu   sync.Mutex
-	byID map[string][]chan *run
-}
-
-func (w *resultWaiters) register(id string) (finished chan *run, unregister func()) {
-	finished = make(chan *run, 1)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.byID = withKey(w.byID, id, append(w.byID[id], finished))
-	return finished, func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if w.byID[id] = slices.DeleteFunc(w.byID[id], func(c chan *run) bool { return c == finished }); len(w.byID[id]) == 0 {
-			delete(w.byID, id)
-		}
-	}
-}
-
-// notify passes r to its waiters without copying it, so the caller must not change r afterwards.
-func (w *resultWaiters) notify(r *run) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, finished := range w.byID[r.ID] {
-		wait.TrySend(finished, r)
-	}
+	return w.await(ctx, h.createdAt, load, isOver)
 }

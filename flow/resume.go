@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,7 +62,7 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 
 // RetryNow ends all backoffs of an unfinished run, and wakes the run if it has anything to retry.
 func (e engineControl) RetryNow(ctx context.Context, id string) error {
-	return e.update(ctx, id, "", func(r *run, ch *mongostore.Changes) error {
+	return e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
 		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
@@ -85,7 +86,7 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	}
 	var reopened *run
 	var calls []stepOrChildRef
-	err := q.update(ctx, r.ID, "", func(r *run, ch *mongostore.Changes) error {
+	err := q.update(ctx, r.ID, func(r *run, ch *mongostore.Changes) error {
 		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent Resume has reopened the run
 			return errUnchanged
 		}
@@ -188,7 +189,7 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		return nil, err
 	}
 	var calls []stepOrChildRef
-	err = q.update(ctx, call.Child, "", func(r *run, ch *mongostore.Changes) error {
+	err = q.update(ctx, call.Child, func(r *run, ch *mongostore.Changes) error {
 		if child, calls = r, nil; r.parentGeneration() != parent || r.Parent.Resumes >= resumes {
 			return errUnchanged
 		}
@@ -197,7 +198,9 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		}
 		// The parent's cancellation skipped this child while it was FAILED, so apply the cancellation now.
 		if link := &r.Parent; parentRun.Cancel && link.Attached && !link.Compensates {
-			r.Cancel, link.Cancelled = true, true
+			cause := parentRun.CurrentCancellation()
+			r.markCancelled(cmp.Or(cause.At, e.now()), cause.Reason)
+			link.Cancelled = true
 		}
 		r.reopen(ch, e.now())
 		return q.ackAllEntries(ctx, r.ID, ch) // remove the event that reports the old failure to the parent, if it is still pending

@@ -33,6 +33,8 @@ type (
 	generationID   = runlog.GenerationID
 	payload        = runformat.Payload
 	signal         = runformat.Signal
+	request        = runformat.Request
+	cancellation   = runformat.Cancellation
 	callState      = runformat.CallState
 	stepOrChildRef = runformat.FailedCall
 	busyPeriod     = runformat.Period

@@ -12,6 +12,7 @@ import (
 // call below replaces r's maps and slices instead of changing them in place, because other copies of the run share those.
 func (a *activation) applyProgressLocked(r *run) {
 	a.signals.applyLocked(r)
+	a.publisher.applyLocked(r)
 	a.applyCancelReceiptLocked(r)
 	a.dryRuns.applyLocked(r)
 	a.tickets.applyLocked(r)

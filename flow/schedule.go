@@ -260,7 +260,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (failures error) {
 	for _, s := range schedules {
 		failures = errors.Join(failures, s.replanIfStoppedOrPaused(ctx))
-		err := e.update(ctx, s.id, "", func(r *run, ch *mongostore.Changes) error {
+		err := e.update(ctx, s.id, func(r *run, ch *mongostore.Changes) error {
 			if runformat.IsFinished(r.Status) || r.DefinitionID != s.id {
 				return errUnchanged
 			}

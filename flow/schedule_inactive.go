@@ -50,7 +50,7 @@ func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (p
 func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
 	read, stored, err := s.engine.inspect(ctx, s.id)
 	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
-		err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+		err = s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
 			if r.Generation != read.Generation { // the schedule has become active since it was read
 				return errUnchanged
 			}

@@ -85,7 +85,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	s.mu.Lock()
 	own := busyPeriod{From: s.activeSince, Until: now.Add(busyPeriodExtension), PausedAt: s.seenPausedAt}
 	s.mu.Unlock()
-	err := s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+	err := s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
 		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b busyPeriod) bool {
 			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until) && !b.PausedAt.Before(own.PausedAt)
 		}), own)
@@ -157,7 +157,7 @@ func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first 
 	if err != nil {
 		return err
 	}
-	err = s.engine.update(ctx, s.id, "", func(r *run, _ *mongostore.Changes) error {
+	err = s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
 		if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
 			return errUnchanged
 		}

@@ -26,8 +26,16 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 	if err != nil {
 		return err
 	}
+	return e.sendSignal(ctx, id, new(run), s, key, func() error { return nil })
+}
+
+// sendSignal loads a run into r, calls prepare, and commits r with the signal. It only loads the run if key is a duplicate.
+func (e *Engine) sendSignal(ctx context.Context, id string, r *run, s signal, key string, prepare func() error) error {
 	var dropped []signal
-	err = e.update(ctx, id, key, func(r *run, ch *mongostore.Changes) (err error) {
+	err := e.updateInto(ctx, id, r, mongostore.UpdateOptions{EventID: key}, func(r *run, ch *mongostore.Changes) (err error) {
+		if err := prepare(); err != nil {
+			return err
+		}
 		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
@@ -86,13 +94,17 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 		if i < 0 {
 			return nil, fmt.Errorf("%w: run %q", ErrTooManySignals, r.ID)
 		}
-		r.Signals[i].Payload = payload{}
 		dropped = append(dropped, r.Signals[i])
-		r.Signals = slices.Delete(r.Signals, i, i+1)
+		r.dropSignal(i)
 	}
-	r.DroppedSignals = append(r.DroppedSignals, dropped...)
-	r.DroppedSignals = r.DroppedSignals[max(len(r.DroppedSignals)-maxRecordedDroppedSignals, 0):]
 	return dropped, nil
+}
+
+// dropSignal moves r.Signals[i] to r.DroppedSignals. No other copy of the run may share r.Signals.
+func (r *run) dropSignal(i int) {
+	r.Signals[i].Payload = payload{}
+	all := append(slices.Clip(r.DroppedSignals), r.Signals[i])
+	r.Signals, r.DroppedSignals = slices.Delete(r.Signals, i, i+1), all[max(len(all)-maxRecordedDroppedSignals, 0):]
 }
 
 func areWithinSignalLimits(signals []signal) bool {

@@ -107,7 +107,7 @@ func (e *Engine) announceFinishedRun(q *queue, r *run) {
 	e.callOnFinish(q, r)
 	if q == e.queue {
 		e.hasUntalliedRuns.Store(true)
-		e.resultWaiters.notify(r)
+		e.waiters.notify(r)
 		e.streams.NotifyFinished(r.ID)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
@@ -35,10 +34,7 @@ type Item struct {
 
 // Decode decodes the item's value into v. Returns ErrDamaged if Discard is set or the value does not decode.
 func (i Item) Decode(v any) error {
-	if err := i.engine.decode(i.data, v); err != nil {
-		return &mongostore.DamagedError{ExecutionID: i.runID, Field: fmt.Sprint("item ", i.Position), Reason: "cannot be decoded: " + err.Error()}
-	}
-	return nil
+	return i.engine.decodeStored(i.runID, fmt.Sprint("item ", i.Position), i.data, v)
 }
 
 func (e *Engine) newItem(runID string, i runlog.Item) Item {

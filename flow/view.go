@@ -125,6 +125,7 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
 		if a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err); err == nil {
 			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
+			a.waiters.notify(&r)
 			return nil
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {

@@ -20,14 +20,20 @@ import (
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {
+	v, _, err := receiveSignal[T](c, "WaitForSignal", name, timeout)
+	return v, err
+}
+
+func receiveSignal[T any](c *Context, caller, name string, timeout time.Duration) (v T, number int64, err error) {
 	c.beginCall()
 	defer c.endCall()
-	c.blockIfInvalid("WaitForSignal", validateName("name", name))
+	c.blockIfInvalid(caller, validateName("name", name))
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
 	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 	cp := c.replayOrWait(w)
-	return decodeCallResult[T](c, cp, c.deliverCheckpointError(cp, name))
+	v, err = decodeCallResult[T](c, cp, c.deliverCheckpointError(cp, name))
+	return v, cp.Signal, err
 }
 
 func checkPayloadDecodes[T any](e *Engine, p payload) error {

@@ -83,7 +83,7 @@ func (w *watcher) tick() (err error) {
 		err = w.refreshForParkedBranches()
 	}
 	_, stopErr := w.enforceDeadlineAndCancel(w.view.latest())
-	err = errors.Join(err, stopErr, w.publishAttempts())
+	err = errors.Join(err, stopErr, w.publishAttempts(), w.saveProgressUnless(w.publisher.isStoredIn))
 	if time.Since(w.savedAt) >= w.timeSlice/savesPerTimeSlice {
 		err = errors.Join(err, w.saveProgressUnless(w.isProgressStoredIn))
 		w.savedAt = time.Now() // count from the end of the save, or slow saves would block the branches constantly

@@ -193,7 +193,7 @@ func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, result
 var errSkipRun = errors.New("the run needs no cancellation")
 
 func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOutcome, _ error) {
-	err := runquery.ControlOf(m.runs.engine).CancelIf(ctx, t.id, func(workflow, status string, run *runformat.State) error {
+	err := runquery.ControlOf(m.runs.engine).CancelIf(ctx, t.id, "", func(workflow, status string, run *runformat.State) error {
 		switch {
 		case !t.is(run.Generation.Hex(), run.StartedAt):
 			outcome = runIsGone

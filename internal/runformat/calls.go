@@ -18,6 +18,7 @@ const (
 	SignalKind      CallKind = "signal"
 	SelectKind      CallKind = "select"
 	MapKind         CallKind = "map"
+	NowKind         CallKind = "now"
 	ChildStartKind  CallKind = "start"
 	ActionKind      CallKind = "action" // the record of an action, whose outcome is that of a step
 	KeepKind        CallKind = "keep"

@@ -2,9 +2,25 @@ package runformat
 
 import (
 	"fmt"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
+
+// Cancellation holds the time and the reason of a run's first cancellation.
+type Cancellation struct {
+	At       time.Time `json:"at"`
+	Reason   string    `json:"reason,omitempty"`
+	Restarts int64     `json:"restarts"` // if the run's count differs, an earlier release has left this value behind
+}
+
+// CurrentCancellation returns the zero value if the run is not cancelled, or if an earlier release has cancelled or continued it.
+func (s *State) CurrentCancellation() Cancellation {
+	if !s.Cancel || s.Cancelled.Restarts != s.Restarts {
+		return Cancellation{}
+	}
+	return s.Cancelled
+}
 
 // CancelReceipt names the call that has returned a run's latest cancellation. It only informs operators.
 type CancelReceipt struct {

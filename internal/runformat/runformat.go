@@ -71,6 +71,11 @@ type State struct {
 
 	UnreachedPayments map[string]bson.ObjectID `json:"unreached_payments,omitempty"` // by step name, the generation that missed it
 	ExtraCallIn       bson.ObjectID            `json:"extra_call_in,omitzero"`       // a generation; see blockGuessedPayment
+
+	Cancelled      Cancellation `json:"cancelled,omitzero"`        // read it with CurrentCancellation
+	Published      *Payload     `json:"published,omitempty"`       // from SetState
+	PublishedAfter int64        `json:"published_after,omitempty"` // the signal of the last Answer that Published includes
+	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
 }
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.

@@ -170,9 +170,9 @@ var ErrFinished = errors.New("flow: run has finished")
 
 // Control holds the operations of a flow.Engine that the mongostore CLI and the web monitor need. Most are not in the engine's public API.
 type Control interface {
-	// CancelIf is like flow.Engine.Cancel, but changes nothing if check returns an error. check receives the state that the
+	// CancelIf is like flow.Engine.CancelWith, but changes nothing if check returns an error. check receives the state that the
 	// cancellation would replace, and is called again after a conflicting commit.
-	CancelIf(ctx context.Context, id string, check func(workflow, status string, state *runformat.State) error) error
+	CancelIf(ctx context.Context, id, reason string, check func(workflow, status string, state *runformat.State) error) error
 	// Resume calls flow.Engine.Resume.
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.

@@ -1,0 +1,126 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// Answer waits for one request from Engine.Ask, calls fn with its payload, and replies with fn's result. The wait is a WaitForSignal, with
+// the same checkpoint, timeout and errors. It also takes a signal from Engine.Signal, and then discards the reply.
+//
+// fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
+// state of Context.SetState, and the first stored reply is final. If it cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause.
+func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
+	if fn == nil {
+		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
+	}
+	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
+	if err == nil {
+		c.activation.publisher.addReply(c, number, fn(in))
+	}
+	return err
+}
+
+// Ask sends a request to a run, waits until an Answer with the same name has handled it, and decodes the result into reply, which may be
+// nil. A request is a signal, so it waits while the run is queued, paused or in a step. Ask waits as Handle.Result does.
+//
+// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, also after
+// ContinueAsNew, a rerun or the run's end. A run keeps its latest 100 replies and those of the last minute, up to 1 MiB in all.
+// A stored request stays if ctx ends. So after ctx's error or any error of the database, repeat the call with the same key.
+//
+// Returns ErrFinished if the run ends without reading the request. Terminate may have stopped its Answer, and Resume may still lead to one.
+// Returns ErrNoReply, ErrNotFound or ErrTooManySignals, or ErrDamaged if the reply does not decode.
+// Returns ErrInvalid as Signal does, if ctx has an open transaction or belongs to a step, or if key belongs to a request of another name.
+// It also does so if the run cannot decode payload. The run then drops the request, and a corrected one needs a new key.
+func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key string, reply any) error {
+	ctx, err := validateWaitForRun(ctx, id)
+	if err = cmp.Or(err, validateName("key", key), validateTarget("reply", reply)); err != nil {
+		return err
+	}
+	s, err := e.newSignal(id, name, payload, key)
+	if err != nil {
+		return err
+	}
+	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() })
+	defer unregister()
+	sent, err := e.sendRequest(ctx, w, id, s, key)
+	r := sent
+	if err == nil && sent.mayYetAnswer(name, key) {
+		load := func() (*run, error) { return e.loadShared(ctx, id) }
+		r, err = w.await(ctx, time.Now(), load, func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) })
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.requestError(name, key); err != nil || reply == nil {
+		return err
+	}
+	return e.decodeStored(id, "reply", r.requestWithKey(key).Reply, reply)
+}
+
+// sendRequest stores a request unless the run knows its key. The callers of one run take turns, because their commits would conflict.
+func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s signal, key string) (*run, error) {
+	select {
+	case w.sendTurn <- struct{}{}:
+		defer func() { <-w.sendTurn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	r := new(run)
+	err := e.sendSignal(ctx, id, r, s, key, func() error {
+		if r.requestWithKey(key).Key != "" { // a request can outlast the run's latest 1,000 keys
+			return errUnchanged
+		}
+		if len(r.UnansweredRequests()) >= maxUnreadSignals && !runformat.IsFinished(r.Status) {
+			return fmt.Errorf("%w: run %q has %d unanswered requests", ErrTooManySignals, id, maxUnreadSignals)
+		}
+		r.Requests = append(r.Requests, request{Key: key, Name: s.Name, Signal: r.LastSignal + 1})
+		return nil
+	})
+	if errors.Is(err, mongostore.ErrConflict) { // Update returns its last conflict if ctx ends
+		err = cmp.Or(ctx.Err(), err)
+	}
+	return r, ignoreErrUnchanged(err)
+}
+
+// isNewerThan is false for a stale read, which may lack a request. It also compares starts, because versions begin again after a deletion.
+func (r *run) isNewerThan(other *run) bool {
+	return r.Version > other.Version || r.Restarts == 0 && r.StartedAt.After(other.StartedAt)
+}
+
+// requestWithKey returns the zero request if r has none with the key.
+func (r *run) requestWithKey(key string) request {
+	if i := slices.IndexFunc(r.Requests, func(q request) bool { return q.Key == key }); i >= 0 {
+		return r.Requests[i]
+	}
+	return request{}
+}
+
+func (r *run) mayYetAnswer(name, key string) bool {
+	q := r.requestWithKey(key)
+	return q.Name == name && !q.IsAnswered() && !runformat.IsFinished(r.Status)
+}
+
+// requestError returns the error of Ask, or nil if r has the reply. mayYetAnswer must be false.
+func (r *run) requestError(name, key string) error {
+	switch q := r.requestWithKey(key); {
+	case q.Name != "" && q.Name != name:
+		return invalid("key", fmt.Sprintf("belongs to a request with the name %q", q.Name))
+	case q.Failure == runformat.RequestRejected:
+		return invalid("payload", q.Error)
+	case q.Failure == runformat.RequestUnread, r.IsUnread(q):
+		return fmt.Errorf("%w: %q has ended before answering the request", ErrFinished, r.ID)
+	case q.Failure != "":
+		return fmt.Errorf("%w: run %q has handled the request: %s", ErrNoReply, r.ID, q.Error)
+	case !q.IsAnswered():
+		return fmt.Errorf("%w: run %q has evicted the reply for key %q, or has taken the request without answering", ErrNoReply, r.ID, key)
+	}
+	return nil
+}
