@@ -22,6 +22,7 @@ func TestCallNamesKeepTheirSpellingAndRoundTrip(t *testing.T) {
 			{ChildStartKind.Call(name), "start %s", Call{Kind: ChildStartKind}},
 			{SleepKind.Call(name), "sleep %s", Call{Kind: SleepKind}},
 			{SelectKind.Call(name), "select %s", Call{Kind: SelectKind}},
+			{NowKind.Call(name), "now %s", Call{Kind: NowKind}},
 			{MapKind.Call(name), "map %s", Call{Kind: MapKind}},
 			{ActionKind.Call(name), "action %s", Call{Kind: ActionKind}},
 			{KeepKind.Call(name), "keep %s", Call{Kind: KeepKind}},

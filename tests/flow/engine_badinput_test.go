@@ -41,6 +41,8 @@ func callsByRunID(e *flow.Engine, w *flow.Workflow[int, int]) map[string]func(ct
 		"Cancel": e.Cancel, "Resume": e.Resume, "Delete": e.Delete,
 		"Terminate": func(ctx context.Context, id string) error { return e.Terminate(ctx, id, "reason") },
 		"Signal":    func(ctx context.Context, id string) error { return e.Signal(ctx, id, "name", 1, "") },
+		"Ask":       func(ctx context.Context, id string) error { return e.Ask(ctx, id, "name", 1, "key", nil) },
+		"State":     func(ctx context.Context, id string) error { _, err := e.State(ctx, id, nil); return err },
 		"Describe":  func(ctx context.Context, id string) error { _, err := e.Describe(ctx, id); return err },
 		"Result":    func(ctx context.Context, id string) error { _, err := w.Handle(id).Result(ctx); return err },
 	}
@@ -173,7 +175,7 @@ func TestCallsOtherThanStartSignalAndDescribeRejectTransaction(t *testing.T) {
 		before := f.describe(e, "run").Summary.Version
 		calls := callsByRunID(e, w)
 		require.NoError(t, inUserTransaction(f, func(ctx context.Context) error {
-			for _, name := range []string{"Cancel", "Resume", "Delete", "Terminate", "Result"} {
+			for _, name := range []string{"Cancel", "Resume", "Delete", "Terminate", "Result", "Ask"} {
 				requireInvalidField(t, calls[name](ctx, "run"), "ctx")
 			}
 			_, drainErr := e.Drain(ctx)

@@ -40,6 +40,8 @@ func testEveryCallWithRole(t *testing.T, f *fixture) {
 	})
 	parent := flow.Register(e, "parent", func(c *flow.Context, isContinued bool) (string, error) {
 		if isContinued {
+			c.SetState(flow.Now(c, "continued"))
+			_ = flow.Answer(c, "ping", 0, func(n int) int { return n })
 			return flow.WaitForSignal[string](c, "go", 0)
 		}
 		c.SetLabel("customer", "ada")
@@ -58,6 +60,9 @@ func testEveryCallWithRole(t *testing.T, f *fixture) {
 	run := start(f, parent, "run", false)
 	f.clock.RunFor(t, time.Hour, e)
 	f.run(e)
+	for range 2 {
+		require.NoError(t, e.Ask(f.ctx(), "run", "ping", 1, "request", nil))
+	}
 	require.NoError(t, e.Signal(f.ctx(), "run", "go", "done", "key"))
 	require.Equal(t, "done", result(f, run))
 }

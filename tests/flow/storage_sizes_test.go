@@ -140,3 +140,17 @@ func TestLargestFirstInputFitsBesideTheLargestInputAndResult(t *testing.T) {
 		requireSameText(t, second, result(f, run))
 	})
 }
+
+func TestFullRunEvictsItsRepliesAndContinues(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		r.start(replyAtLength)
+		for i := range 16 {
+			r.send(fmt.Sprint(i), 1)
+		}
+		patchSnapshot(r.fixture, r.e, "r", func(run map[string]any) { run["carried"] = map[string]any{"a": strings.Repeat("x", 29<<19)} })
+		r.drain(r.e)
+
+		r.requireStatus(r.e, "r", "WAITING")
+		require.ErrorIs(t, r.askAgain("0", nil), flow.ErrNoReply)
+	})
+}
