@@ -20,6 +20,7 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 	if a := c.activation; c.sawCancel && a.dryRuns.isActive() {
 		cause = a.cancellationOf(a.initial)
 	} else if c.sawCancel {
+		c.stopIf(a.commitTimeout(a.view.latest().pendingDeadline())) // a child with a faster clock can report the deadline first
 		c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
 			cause, mustCommit = a.cancellationOf(r), r.CurrentCancellation().At.IsZero() // store a missing time, so that all replays agree
 			r.Cancelled = cause
@@ -33,7 +34,7 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 func (a *activation) cancellationOf(r *run) cancellation {
 	var at time.Time
 	a.locked(func() {
-		if r.TimedOut || !r.Cancel { // a child with a faster clock can report the deadline first
+		if r.TimedOut || !r.Cancel {
 			at = wait.EarlierDeadline(r.Deadline, r.Parent.Deadline)
 		} else if cp := a.history.Get(a.calls.cancelReceiver); cp != nil && cp.Kind == runlog.KindCancelled {
 			at = cp.At
@@ -42,10 +43,10 @@ func (a *activation) cancellationOf(r *run) cancellation {
 	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), Restarts: r.Restarts})
 }
 
-// markCancelled cancels r, unless it is cancelled already.
+// markCancelled cancels r, unless it is cancelled already. A deadline that no engine has enforced yet still came first.
 func (r *run) markCancelled(at time.Time, reason string) {
 	if !r.Cancel {
-		r.Cancel, r.Cancelled = true, cancellation{At: at, Reason: reason, Restarts: r.Restarts}
+		r.Cancel, r.Cancelled = true, cancellation{At: wait.EarlierDeadline(at, r.pendingDeadline()), Reason: reason, Restarts: r.Restarts}
 	}
 }
 

@@ -68,11 +68,14 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, rea
 
 // cancelChild cancels the run with the given ID, if it is still an attached child of f's parent. Another run may have reused the ID.
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
-	err := e.cancel(ctx, q, id, f.cause, func(r *run) error {
+	err := e.cancel(ctx, q, id, "", func(r *run) error {
 		link := &r.Parent
 		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
 		if !isAffected || reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
 			return errUnchanged
+		}
+		if !link.Compensates { // a child that compensates was started after the parent's cancellation
+			r.markCancelled(cmp.Or(f.cause.At, e.now()), f.cause.Reason)
 		}
 		if link.Cancelled = reason == parentCancelled; f.beforeCancel != nil {
 			return f.beforeCancel()

@@ -36,14 +36,14 @@ func (e *Engine) CancelWith(ctx context.Context, id, reason string) error {
 }
 
 // cancel cancels a run of q. It first calls prepare with the run, and changes nothing if prepare returns an error.
-func (e *Engine) cancel(ctx context.Context, q *queue, id string, cause cancellation, prepare func(*run) error) error {
+func (e *Engine) cancel(ctx context.Context, q *queue, id, reason string, prepare func(*run) error) error {
 	r := new(run)
 	err := q.updateInto(ctx, id, r, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
 		if err := prepare(r); err != nil {
 			return err
 		}
 		r.clearSignalStartFlags()
-		if r.markCancelled(cmp.Or(cause.At, e.now()), cause.Reason); !r.finishIfCancelledBeforeStart(ch) {
+		if r.markCancelled(e.now(), reason); !r.finishIfCancelledBeforeStart(ch) {
 			r.forceWake(ch)
 		}
 		return nil

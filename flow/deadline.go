@@ -60,7 +60,7 @@ func (r *run) pendingDelayAndDeadline() (pending []Pending) {
 // not timed out.
 func (a *activation) enforceDeadlineAndCancel(r *run) (*run, error) {
 	if !r.pendingDeadline().IsZero() && r.isPastDeadline(a.now()) {
-		if err := a.commitTimeout(); err != nil {
+		if err := a.commitTimeout(a.now()); err != nil {
 			return nil, err
 		}
 		r = a.view.latest()
@@ -68,8 +68,7 @@ func (a *activation) enforceDeadlineAndCancel(r *run) (*run, error) {
 	return r, a.children.passOnCancellation(r)
 }
 
-func (a *activation) commitTimeout() error {
-	now := a.now()
+func (a *activation) commitTimeout(now time.Time) error {
 	err := a.view.commitIf(func(r *run) bool {
 		if !r.isPastDeadline(now) {
 			return false

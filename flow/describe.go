@@ -69,6 +69,7 @@ type Attempt struct {
 
 // RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
 // tries to decode it at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
+// A request of Engine.Ask is dropped at once.
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string

@@ -16,7 +16,7 @@
 //
 // A workflow is a function, and a run is one execution of it. Each call that the function makes to this package stores
 // its result as a checkpoint, under the call's name. To continue a run, an engine replays the function from the top, and
-// each call that has a checkpoint returns the stored result. So I/O, clock reads and random numbers belong in steps.
+// each call that has a checkpoint returns the stored result. So I/O and random numbers belong in steps, and [Now] reads the clock.
 //
 // An [Action] is a step that the engine undoes if the function returns an error, unless [Keep] has followed it.
 //
@@ -33,6 +33,7 @@
 // invalid argument, a stored value that does not decode, and a [Context] that is used in a step or concurrently.
 //
 // [Map], [StartChild] and [Select] run and race work. [Emit] and [Engine.Stream] pass tokens or progress to other processes.
+// [Context.SetState] shows a run's state to [Engine.State], and [Answer] replies to [Engine.Ask].
 // [StartOptions] delay a run and limit its duration. [Version] and [Engine.CheckReplay] protect stored runs in a deploy.
 //
 // A [Limit] caps the concurrency and the rate of runs and steps across processes, in total and per key, and orders them.

@@ -23,8 +23,8 @@ var (
 	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them. Engine.Ask also
 	// returns it for 1,000 unanswered requests.
 	ErrTooManySignals = errors.New("flow: too many unread signals")
-	// ErrNoReply is returned by Engine.Ask when the run knows the key, but has no reply. The reply was evicted or could not be encoded, a
-	// WaitForSignal took the request, or Engine.Signal has used the key. The request may have been applied, so read Engine.State.
+	// ErrNoReply is returned by Engine.Ask when the run knows the key, but has no reply. The reply was evicted or could not be encoded,
+	// Engine.Signal has used the key, or the run took the request and then ended or continued as new. The request may have been applied.
 	ErrNoReply = errors.New("flow: no reply")
 )
 

@@ -30,7 +30,7 @@ func (e engineControl) CancelIf(ctx context.Context, id, reason string, check fu
 	if err = cmp.Or(err, validateName("reason", cmp.Or(reason, "none"))); err != nil {
 		return err
 	}
-	return e.cancel(ctx, e.queue, id, cancellation{Reason: reason}, func(r *run) error {
+	return e.cancel(ctx, e.queue, id, reason, func(r *run) error {
 		if err := check(r.DefinitionID, r.Status, &r.State); err != nil || !runformat.IsFinished(r.Status) {
 			return err
 		}

@@ -221,7 +221,9 @@ func (a *activation) blockedState(bug *bugError) callState {
 }
 
 func (a *activation) afterCommit(r, finished *run, o outcome) {
-	defer a.waiters.notify(r) // last, so that Result returns after Options.OnFinish
+	if finished != r {
+		a.waiters.notify(r)
+	}
 	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
 		a.logUnreachedCalls(cmp.Or(finished, r), o)
 	}

@@ -50,15 +50,17 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 	if errors.Is(err, mongostore.ErrTooLarge) && r.packPayloads() {
 		_, err = a.runs.Commit(ctx, r, ch)
 	}
-	if unread := len(r.Signals); errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && unread > 0 {
+	unread, requests := len(r.Signals), len(r.Requests)
+	if errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && unread > 0 {
 		r.Signals = nil
-		if _, err = a.runs.Commit(ctx, r, ch); err == nil {
-			a.log.Warn("flow: dropped the unread signals of a finished run to store its result", "run", r.ID, "signals", unread)
-		}
+		_, err = a.runs.Commit(ctx, r, ch)
 	}
-	if errors.Is(err, mongostore.ErrTooLarge) && len(r.Requests) > 0 { // evict all replies, or they could keep the run from continuing
+	if errors.Is(err, mongostore.ErrTooLarge) && requests > 0 { // evict all replies, or they could keep the run from continuing
 		r.Requests = r.UnansweredRequests()
 		_, err = a.runs.Commit(ctx, r, ch)
+	}
+	if unread, replies := unread-len(r.Signals), requests-len(r.Requests); err == nil && unread+replies > 0 {
+		a.log.Warn("flow: dropped the unread signals or the replies of a full run", "run", r.ID, "signals", unread, "replies", replies)
 	}
 	return err
 }

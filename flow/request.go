@@ -35,7 +35,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 // ContinueAsNew, a rerun or the run's end. A run keeps its latest 100 replies and those of the last minute, up to 1 MiB in all.
 // A stored request stays if ctx ends. So after ctx's error or any error of the database, repeat the call with the same key.
 //
-// Returns ErrFinished if the run ends without reading the request. Terminate may have stopped its Answer, and Resume may still lead to one.
+// Returns ErrFinished if the run ends before answering. Terminate may have interrupted the Answer, and Resume may still lead to one.
 // Returns ErrNoReply, ErrNotFound or ErrTooManySignals, or ErrDamaged if the reply does not decode.
 // Returns ErrInvalid as Signal does, if ctx has an open transaction or belongs to a step, or if key belongs to a request of another name.
 // It also does so if the run cannot decode payload. The run then drops the request, and a corrected one needs a new key.
@@ -48,7 +48,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	if err != nil {
 		return err
 	}
-	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() })
+	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() || runformat.IsFinished(r.Status) })
 	defer unregister()
 	sent, err := e.sendRequest(ctx, w, id, s, key)
 	r := sent
@@ -92,7 +92,7 @@ func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s sig
 
 // isNewerThan is false for a stale read, which may lack a request. It also compares starts, because versions begin again after a deletion.
 func (r *run) isNewerThan(other *run) bool {
-	return r.Version > other.Version || r.Restarts == 0 && r.StartedAt.After(other.StartedAt)
+	return r.Version > other.Version || r.StartedAt.After(other.StartedAt)
 }
 
 // requestWithKey returns the zero request if r has none with the key.

@@ -65,8 +65,8 @@ func (e *Engine) checkNewNameLocked(caller, name string, isTaken bool) {
 
 // ContinueAsNew returns an error that makes a run continue with a new input and without checkpoints. The workflow function must return
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
-// all. The run keeps its ID, labels, unread signals, stream and deadline. It also keeps a cancellation that no call has returned yet. Its
-// unfinished children from StartChild are cancelled. An open action blocks the run, so call Keep first.
+// all. The run keeps its ID, labels, state, replies, unread signals, stream and deadline. It also keeps a cancellation that no call has
+// returned yet. Its unfinished children from StartChild are cancelled. An open action blocks the run, so call Keep first.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
 
 type continueAsNewError struct{ in any }

@@ -9,7 +9,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/mongostoretest"
 )
 
 type cancelCause struct {
@@ -115,5 +117,49 @@ func TestNowIsStoredAndNeverCancelled(t *testing.T) {
 
 		require.Equal(t, []time.Time{began, began.Add(time.Hour)}, []time.Time{before, after})
 		require.Equal(t, []string{"now before: result", "signal go#1: cancelled"}, r.checkpoints(r.e, "r")[:2])
+	})
+}
+
+func TestDeadlinePrecedesALaterCancel(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		r.start(publishCancellation(t, waitFor("never")), flow.StartOptions{Timeout: time.Hour})
+		deadline := r.clock.Now().Add(time.Hour)
+		r.clock.Advance(24 * time.Hour)
+		require.NoError(t, r.caller.CancelWith(r.ctx(), "r", "late"))
+		r.drain(r.e)
+		r.requireCancellation("r", deadline, "late")
+	})
+}
+
+func TestDeadlineThatAChildReportsFirstStaysTheCause(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		fastClock, deadline := new(mongostoretest.Clock), r.clock.Now().Add(time.Hour)
+		fast := r.engineOn(r.client, mongostore.Config{Clock: fastClock}, flow.Options{Queue: "fast"})
+		child := registerProcedure(fast, "child", waitFor("never"))
+		r.start(publishCancellation(t, awaitsChild(child, "child")), flow.StartOptions{Timeout: time.Hour})
+		r.drain(r.e)
+		fastClock.RunFor(t, time.Hour, fast)
+		_, err := r.e.Store().RetryNow(r.ctx(), "r")
+		require.NoError(t, err)
+		r.drain(r.e)
+		r.requireCancellation("r", deadline, "")
+
+		require.NoError(t, r.caller.CancelWith(r.ctx(), "r", "second"))
+		r.drain(r.e)
+		r.requireCancellation("r", deadline, "")
+	})
+}
+
+func TestChildThatCompensatesDoesNotInheritTheCancellation(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		var child intWorkflow
+		r.start(func(c *flow.Context, _ int) (int, error) {
+			return 0, errors.Join(waitFor("never")(c), startsChild(child, "child")(c), flow.Sleep(c, "hour", time.Hour))
+		})
+		child = flow.Register(r.e, "child", publishCancellation(t, waitFor("never")))
+		parentEnd := r.clock.Now().Add(time.Hour)
+		require.NoError(t, r.caller.CancelWith(r.ctx(), "r", "moved"))
+		r.clock.RunFor(t, 2*time.Hour, r.e)
+		r.requireCancellation("child", parentEnd, "")
 	})
 }
