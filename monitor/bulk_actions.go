@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"context"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -22,7 +21,7 @@ type bulkAction struct {
 	Cancels     bool
 	statuses    []string // that are searched unless the filter names some
 	appliesTo   func(runquery.Row) bool
-	perform     func(*monitor, context.Context, bulkTarget) (runOutcome, error)
+	perform     func(*monitor, *pageRequest, bulkTarget) (runOutcome, error)
 }
 
 var (
@@ -158,7 +157,7 @@ func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, actio
 		for _, t := range targets {
 			results = append(results, runResult{ID: t.id})
 		}
-		batch.apply(results[first:], func(i int) (runOutcome, error) { return action.perform(m, r.ctx, targets[i]) })
+		batch.apply(results[first:], func(i int) (runOutcome, error) { return action.perform(m, r, targets[i]) })
 	}
 	m.renderPage(w, r, "executions", newBulkReport(r, action, f, results))
 	return nil
@@ -192,8 +191,9 @@ func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, result
 
 var errSkipRun = errors.New("the run needs no cancellation")
 
-func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOutcome, _ error) {
-	err := runquery.ControlOf(m.runs.engine).CancelIf(ctx, t.id, "", func(workflow, status string, run *runformat.State) error {
+func (m *monitor) cancelTarget(r *pageRequest, t bulkTarget) (outcome runOutcome, _ error) {
+	control := runquery.ControlOf(m.runs.engine)
+	err := control.CancelIf(r.ctx, t.id, r.typedReason(), func(workflow, status string, run *runformat.State) error {
 		switch {
 		case !t.is(run.Generation.Hex(), run.StartedAt):
 			outcome = runIsGone
@@ -221,15 +221,15 @@ func (m *monitor) cancelTarget(ctx context.Context, t bulkTarget) (outcome runOu
 	return runActionFailed, err
 }
 
-func (m *monitor) resumeTarget(ctx context.Context, t bulkTarget) (runOutcome, error) {
-	found, err := m.runs.queries.FindTargets(ctx, []string{t.id})
+func (m *monitor) resumeTarget(r *pageRequest, t bulkTarget) (runOutcome, error) {
+	found, err := m.runs.queries.FindTargets(r.ctx, []string{t.id})
 	switch run, exists := found[t.id]; {
 	case err != nil:
 		return runActionFailed, err
 	case !exists || run.Err == nil && !t.is(run.Generation, run.StartedAt):
 		return runIsGone, nil
 	default:
-		outcome, err := m.applyVerdict(ctx, run.Row, runquery.ResumeVerdict(run.Condition()), runResumed)
+		outcome, err := m.applyVerdict(r.ctx, run.Row, runquery.ResumeVerdict(run.Condition()), runResumed)
 		if t.depth > 0 && outcome == runHasNothingFailed {
 			outcome = runResumedByParent
 		}

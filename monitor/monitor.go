@@ -36,8 +36,8 @@ type Options struct {
 	BulkActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
-	// statuses and errors are not payloads and are always shown. With a custom Codec, the State of a run has only
-	// the size of each encoded value.
+	// statuses, errors, the keys of requests and the reasons of cancellations are not payloads and are always shown.
+	// With a custom Codec, the State of a run has only the size of each encoded value.
 	Payload func(Payload) string
 }
 

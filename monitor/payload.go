@@ -31,7 +31,7 @@ const (
 	State   Kind = "state"   // the snapshot of an execution
 	Emitted Kind = "emitted" // an event that an execution emitted
 	Input   Kind = "input"   // the input of a spawned child, or of a run
-	Step    Kind = "step"    // a step of an execution's timeline; a run's result, step result, action input, signal or stream item
+	Step    Kind = "step"    // a timeline's step; a run's result, published state, step result, action input, signal or stream item
 	Event   Kind = "event"   // the payload of an outbox event
 	Headers Kind = "headers" // the headers of an outbox event
 )

@@ -33,6 +33,7 @@ type runPage struct {
 	Blocked             *pendingCallRow
 	Start, Deadline     timeView         // of StartOptions.At and Timeout, while they are pending
 	TimedOut            timeView         // the deadline that has cancelled the run
+	Cancelled           timeView         // the time of any other cancellation
 	Calls               []pendingCallRow // the first pending calls, failing ones first
 	MoreCalls           int
 	LimitCalls          []pendingCallRow // the first waits for slots, which go on while other branches execute
@@ -42,6 +43,7 @@ type runPage struct {
 	StepsByActionState  map[string][]string
 	Chart               stepChart
 	Input, Result       payloadView
+	Published           payloadView       // from SetState
 	Signals             []unreadSignalRow // the oldest unread signals
 	UnreadSignals       int
 	RejectedSignals     []flow.RejectedSignal // the latest
@@ -121,6 +123,8 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
+	} else {
+		p.Cancelled = r.newTimeView(p.Stored.CurrentCancellation().At)
 	}
 	p.StepsByActionState = map[string][]string{}
 	for _, action := range d.Actions {
@@ -158,6 +162,9 @@ func (p *runPage) Tone() string {
 func (m *monitor) setRunValues(p *runPage, d *flow.Description) {
 	run, s := p.executionPage, &p.Stored
 	p.Input, p.Result = m.newRunValueView(run, Input, bytesOf(s.Input)), m.newRunValueView(run, Step, bytesOf(s.Result))
+	if s.Published != nil {
+		p.Published = m.newRunValueView(run, Step, bytesOf(*s.Published))
+	}
 	p.Stream, p.HidesValues = m.newStreamView(run, m.describedItems(d.Items), true), m.runs.hasCustomCodec
 	p.UnreadSignals, p.RejectedSignals = d.UnreadSignals, d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
 	// The snapshot keeps a consumed signal until the next commit. Its signals are all unread only if the counts agree.

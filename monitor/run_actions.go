@@ -70,9 +70,11 @@ func validateJSON(text string) error {
 	return json.Unmarshal([]byte(text), new(json.RawMessage))
 }
 
+func (r *pageRequest) typedReason() string { return admin.TrimInvisible(r.form.Get("reason")) }
+
 func (m *monitor) cancelRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		err := m.runs.engine.Cancel(r.ctx, run.Summary.ID)
+		err := m.runs.engine.CancelWith(r.ctx, run.Summary.ID, r.typedReason())
 		if runformat.Parse(run.Data).Cancel {
 			return "already asked", err
 		}
@@ -123,7 +125,7 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		reason := "terminated by an operator"
-		if typed := admin.TrimInvisible(r.form.Get("reason")); typed != "" {
+		if typed := r.typedReason(); typed != "" {
 			reason += ": " + typed
 		}
 		return "terminated", m.runs.engine.Terminate(r.ctx, run.Summary.ID, reason)

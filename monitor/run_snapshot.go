@@ -24,25 +24,28 @@ func bytesOf(v runformat.Payload) []byte {
 	return v.Binary
 }
 
-// expandRunValues replaces the JSON strings in a run's snapshot with their values. That is easier to read, and an
+// expandRunValues replaces the JSON strings in a run's snapshot, or in a part of it, with their values. That is easier to read, and an
 // Options.Payload that redacts fields by name would miss them inside a string.
 func expandRunValues(snapshot []byte) []byte {
 	var fields map[string]json.RawMessage
 	if json.Unmarshal(snapshot, &fields) != nil {
 		return snapshot
 	}
-	expandRunValue(fields, "input")
-	expandRunValue(fields, "first_input")
-	expandRunValue(fields, "result")
-	if undoing, ok := fields["undoing"]; ok {
-		fields["undoing"] = expandRunValues(undoing)
-	}
-	var signals []map[string]json.RawMessage
-	if json.Unmarshal(fields["signals"], &signals) == nil {
-		for _, signal := range signals {
-			expandRunValue(signal, "payload")
+	for name, value := range fields {
+		switch name {
+		case "input", "first_input", "result", "published", "payload", "reply":
+			expandRunValue(fields, name)
+		case "undoing":
+			fields[name] = expandRunValues(value)
+		case "signals", "requests":
+			var list []json.RawMessage
+			if json.Unmarshal(value, &list) == nil {
+				for i, element := range list {
+					list[i] = expandRunValues(element)
+				}
+				fields[name] = marshalUnescaped(list)
+			}
 		}
-		fields["signals"] = marshalUnescaped(signals)
 	}
 	return marshalUnescaped(fields)
 }

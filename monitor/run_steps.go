@@ -202,7 +202,7 @@ func (m *monitor) setAction(row *stepRow, run *runPage, d *flow.Description) {
 	}
 }
 
-// setValue never decodes with a custom codec, which may decrypt. The values of Select and Version are the engine's own, and
+// setValue never decodes with a custom codec, which may decrypt. The values of Select, Now and Version are the engine's own, and
 // always JSON. Decode fails if there is no value.
 func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 	var winner string
@@ -219,6 +219,10 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 		}
 		if cp.Decode(&value) == nil {
 			row.Note = "limit " + string(value)
+		}
+	case row.Type == runformat.NowKind:
+		if ms := int64(0); cp.Decode(&ms) == nil {
+			row.Note = timeView{shownTime: time.UnixMilli(ms)}.Exact()
 		}
 	case cp.Name == runformat.VersionCall:
 		if cp.Decode(&value) == nil {

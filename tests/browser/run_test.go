@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,6 +55,26 @@ func TestRunInABrowser(t *testing.T) {
 	require.Equal(t, "terminated by an operator: a duplicate", runs.Describe(t, odd[0]).Summary.Outcome)
 	_, consoleMessages := b.Activity()
 	require.Empty(t, consoleMessages)
+}
+
+func TestStateRequestsAndReasonInABrowser(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "job-7", "<img src=x>", monitortest.AnswerBudgets)
+	monitortest.SendRequest(t, runs.Engine, "job-7", "budget", 500, "accepted")
+	monitortest.SendRequest(t, runs.Engine, "job-7", "budget", "more", "rejected")
+	monitortest.SendRequest(t, runs.Engine, "job-7", "priority", 1, strings.Repeat("key", 40))
+	runs.Clock.RunFor(t, time.Minute, runs.Engine)
+	server := httptest.NewServer(monitor.New(runs.Engine.Store(), monitor.Options{Actions: true}))
+	defer server.Close()
+	b, reason := startBrowser(t), "<img src=x> "+strings.Repeat("long", 40)
+	b.Open(server.URL + "/?page=execution&id=job-7")
+	b.Eval("document.querySelector('#cancel').open = true, document.querySelector('[name=reason]').value = '" + reason + "'")
+	requireFitsAllScreens(t, b, "run-requests")
+	b.Click("#cancel button")
+	require.Equal(t, reason, b.Eval("document.querySelector('#reason').textContent"))
+	requireFitsAllScreens(t, b, "run-reason")
+	require.Equal(t, "null", b.Eval("document.querySelector('img[src=x]')"))
 }
 
 func TestAgentRunInABrowser(t *testing.T) {
