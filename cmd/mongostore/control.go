@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -154,41 +155,53 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	}
 }
 
+// maxTextBytes is package flow's limit for a name, a key or a reason.
+const maxTextBytes = 1024
+
+func isValidText(text string) bool {
+	return len(text) <= maxTextBytes && mongox.TextProblem(text) == ""
+}
+
 // validateSignal rejects the arguments that Engine.Signal would reject, so that a preview rejects them too.
 func validateSignal(name, key string, payload []byte) error {
-	const maxBytes = 1024
 	switch {
-	case name == "" || len(name) > maxBytes || !utf8.ValidString(name):
-		return usageErrorf("NAME must be 1 to %d bytes of UTF-8", maxBytes)
-	case len(key) > maxBytes || !utf8.ValidString(key):
-		return usageErrorf("-key must be at most %d bytes of UTF-8", maxBytes)
+	case name == "" || !isValidText(name):
+		return usageErrorf("NAME must be 1 to %d bytes of UTF-8", maxTextBytes)
+	case !isValidText(key):
+		return usageErrorf("-key must be at most %d bytes of UTF-8", maxTextBytes)
 	case !json.Valid(payload) || !utf8.Valid(payload):
 		return usageErrorf(`JSON must be one JSON value in UTF-8, such as '{"approved":true}' or '"text"'`)
 	}
 	return nil
 }
 
-func cancelCommand(*flag.FlagSet) commandFunc {
+func cancelCommand(flags *flag.FlagSet) commandFunc {
+	reason := flags.String("reason", "", "record `TEXT` as the reason, unless already cancelled")
 	return func(ctx context.Context, a *app, args []string) error {
+		if !isValidText(*reason) {
+			return usageErrorf("-reason must be at most %d bytes of UTF-8", maxTextBytes)
+		}
 		var hasQueued, hasDelayed, hasBegun bool
 		repeats := map[string]error{} // the skipError of each run that is already cancelled
 		return a.changeRuns(ctx, args, runChange{
 			commandName: "cancel", describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
+				var stored runformat.State
+				_ = json.Unmarshal(run.Data, &stored) // the engine reports damage
 				if wait := x.explainWait(run); wait != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), wait)
 				}
-				if id := run.Summary.ID; run.Summary.FinishedAt.IsZero() && runformat.Parse(run.Data).Cancel {
+				if id := run.Summary.ID; run.Summary.FinishedAt.IsZero() && stored.Cancel {
 					repeats[id] = needsNoChange(a.nameItem(id)+" has already been asked to stop", "")
 					if !a.changesConfirmed {
 						a.logf("%s", repeats[id])
 					}
 				}
-				if note := a.explainCancellation(run.Summary.ID, run.Summary.Status, run.Data); note != "" {
+				if note := a.explainCancellation(run.Summary.ID, run.Summary.Status, &stored); note != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), note)
 				}
 				switch {
-				case wasNeverAdmitted(run):
+				case stored.WasNeverAdmitted(run.Summary.Status, run.Summary.ActivePath):
 					hasQueued = true
 				case runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath):
 					hasDelayed = true
@@ -197,18 +210,16 @@ func cancelCommand(*flag.FlagSet) commandFunc {
 				}
 				return checkStoppable(ctx, x, run)
 			},
-			// A repeat still calls Cancel, which keeps the signals that SignalWithStart has sent since from starting another run.
+			// A repeat still calls CancelWith, which keeps the signals that SignalWithStart has sent since from starting another run.
 			perform: func(ctx context.Context, e *flow.Engine, id string) error {
-				return cmp.Or(e.Cancel(ctx, id), repeats[id])
+				return cmp.Or(e.CancelWith(ctx, id, *reason), repeats[id])
 			},
 		})
 	}
 }
 
 // explainCancellation returns "" unless a call of an unfinished run has received a cancellation.
-func (a *app) explainCancellation(id, status string, snapshot []byte) string {
-	var run runformat.State
-	_ = json.Unmarshal(snapshot, &run) // the engine reports damage
+func (a *app) explainCancellation(id, status string, run *runformat.State) string {
 	if reason := run.ExplainCancellation(status); reason != "" {
 		return reason + "; to stop the run without undoing its effects, use " + a.suggest("terminate", id)
 	}

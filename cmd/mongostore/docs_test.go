@@ -19,7 +19,7 @@ func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 	for _, v := range []any{
 		finding{}, monitorStarted{}, executionRow{}, pendingOrDeadEntry{}, executionDetails{}, eventDetails{}, changeResult{}, errorCauseCount{},
 		itemRow{}, checkpointRow{}, pendingCall{}, rejectedSignal{}, blockedDescendant{}, limitRow{}, declaredQuotas{}, keyRow{}, quotaRow{},
-		scheduleRow{}, attemptRow{}, slotRow{}, runDetails{},
+		scheduleRow{}, attemptRow{}, slotRow{}, runDetails{}, requestRow{},
 	} {
 		for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
 			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" {

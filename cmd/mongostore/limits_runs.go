@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 
 	"github.com/execstore/mongostore"
@@ -29,12 +28,6 @@ func (x *executionBackend) limitWait(in *mongostore.Inspection) string {
 // apart in the active path, because names and keys may contain its separator. Only children sort before limits.
 func (e executionRow) beginsWithLimitWait() bool {
 	return e.Status == runformat.Waiting && runformat.IsLimitCall(e.ActivePath)
-}
-
-// wasNeverAdmitted reports whether a run still waits for its first slot. Engine.Cancel ends such a run at once.
-func wasNeverAdmitted(in *mongostore.Inspection) bool {
-	var run runformat.State
-	return json.Unmarshal(in.Data, &run) == nil && run.WasNeverAdmitted(in.Summary.Status, in.Summary.ActivePath)
 }
 
 // noteLimits tells the reader of a queue's counts or stuck work that those leave out the runs that wait for a slot.

@@ -144,6 +144,10 @@ func (d executionDetails) print(a *app) {
 	if d.runDetails != nil && !d.StartedAt.IsZero() {
 		field("started", formatTime(d.StartedAt)+", "+a.formatAge(d.StartedAt)+" ago")
 	}
+	if d.runDetails != nil && !d.CancelledAt.IsZero() {
+		field("cancelled", formatTime(d.CancelledAt)+", "+a.formatAge(d.CancelledAt)+" ago")
+		field("reason", d.CancelReason)
+	}
 	if !d.UpdatedAt.IsZero() {
 		field("updated", fmt.Sprintf("%s, %s ago, version %d", formatTime(d.UpdatedAt), a.formatAge(d.UpdatedAt), d.Version))
 	}
@@ -160,12 +164,15 @@ func (d executionDetails) print(a *app) {
 	a.printJSONSection("state", d.State)
 }
 
+func (a *app) printHeadingIfAny(rows int, heading string) {
+	if rows > 0 {
+		a.printf("\n%s\n", heading)
+	}
+}
+
 // printEntries prints a title, followed by the first 10 entries and their payloads.
 func (a *app) printEntries(title string, all []pendingOrDeadEntry) {
-	if len(all) == 0 {
-		return
-	}
-	a.printf("\n%s\n", title)
+	a.printHeadingIfAny(len(all), title)
 	const maxEntries = 10
 	for _, e := range all[:min(len(all), maxEntries)] {
 		e.print(a)
@@ -178,11 +185,8 @@ func (a *app) printEntries(title string, all []pendingOrDeadEntry) {
 	}
 }
 
-// printJSONSection prints a titled section with the first 40 lines of the indented JSON.
+// printJSONSection prints a titled section with the first 40 lines of the indented JSON, or nothing if that is empty or invalid.
 func (a *app) printJSONSection(title string, state json.RawMessage) {
-	if len(state) == 0 {
-		return
-	}
 	var text bytes.Buffer
 	if json.Indent(&text, state, "", "  ") != nil {
 		return

@@ -27,6 +27,10 @@ type runDetails struct {
 	Cancellation       string              `json:"cancellation,omitempty"`
 	StepsByActionState map[string][]string `json:"actions,omitempty"`
 	UnreachedPayments  []string            `json:"unreached_payments,omitempty"`
+	PublishedState     json.RawMessage     `json:"published_state,omitempty"`
+	UnansweredRequests []requestRow        `json:"unanswered_requests,omitempty"`
+	CancelledAt        time.Time           `json:"cancelled_at,omitzero"`
+	CancelReason       string              `json:"cancel_reason,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -43,6 +47,11 @@ type rejectedSignal struct {
 	Error   string    `json:"error"`
 	At      time.Time `json:"at,omitzero"`
 	Dropped bool      `json:"dropped"`
+}
+
+type requestRow struct {
+	Name string `json:"name"`
+	Key  string `json:"key"`
 }
 
 type checkpointRow struct {
@@ -69,8 +78,10 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	if err != nil {
 		return err
 	}
+	var stored runformat.State
+	_ = json.Unmarshal(d.State, &stored) // Describe has reported any damage
 	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
-	d.StartedAt, d.Cancellation = run.StartedAt, a.explainCancellation(d.ID, d.Status, d.State)
+	d.StartedAt, d.Cancellation = run.StartedAt, a.explainCancellation(d.ID, d.Status, &stored)
 	d.UnreachedPayments, d.StepsByActionState = run.UnreachedPayments, map[string][]string{}
 	for _, action := range run.Actions {
 		d.StepsByActionState[action.State] = append(d.StepsByActionState[action.State], action.Step)
@@ -99,14 +110,19 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	for _, t := range waitingTicketsOf(d.State) {
 		d.limitByCall[t.CallName()] = t.Limit
 	}
-	d.Why = d.explainRun(a)
+	if stored.Published != nil {
+		_ = json.Unmarshal([]byte(stored.Published.JSON), &d.PublishedState) // stays empty if it needs the application's Codec
+	}
+	for _, q := range stored.UnansweredRequests() {
+		d.UnansweredRequests = append(d.UnansweredRequests, requestRow{q.Name, q.Key})
+	}
+	d.CancelledAt, d.CancelReason = stored.CurrentCancellation().At, stored.CurrentCancellation().Reason
+	d.Why = d.explainRun(a, &stored)
 	return nil
 }
 
 // explainRun takes the place of waitReason for runs. It begins with what has stopped the run, if anything.
-func (d executionDetails) explainRun(a *app) string {
-	var run runformat.State
-	_ = json.Unmarshal(d.State, &run) // Describe has reported any damage
+func (d executionDetails) explainRun(a *app, run *runformat.State) string {
 	reason := d.runWaitReason(a)
 	cancelsChildren := func(e pendingOrDeadEntry) bool { return admin.CancelsChildren(e.storeEntry) }
 	switch {
@@ -148,7 +164,7 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "a step is failing and will be retried"
 	case d.Status == runformat.Waiting && d.ActivePath == runformat.StartCall && len(d.Pending) > 0:
 		return "delayed until " + formatTime(d.Pending[0].DueAt)
-	case d.Status == runformat.Waiting && len(d.RejectedSignals) > 0:
+	case d.Status == runformat.Waiting && slices.ContainsFunc(d.RejectedSignals, func(s rejectedSignal) bool { return !s.Dropped }):
 		return "waiting for " + d.awaitedCalls() + "; a signal does not decode"
 	case d.Status == runformat.Waiting:
 		return "waiting for " + d.awaitedCalls()
@@ -185,16 +201,15 @@ func (d executionDetails) awaitedCalls() string {
 	return joinFirst(append(selects, others...))
 }
 
-// print writes the actions, the latest checkpoints and attempts, the pending calls, the signals and the latest items.
+// print writes the actions, the state, the latest checkpoints and attempts, the pending calls, requests and signals, and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
 	if d.Cancellation != "" {
 		a.printf("\n%s\n", d.Cancellation)
 	}
 	d.printEffects(a)
-	if len(d.Checkpoints) > 0 {
-		a.printf("\ncheckpoints, oldest first\n")
-	}
+	a.printJSONSection("published state", d.PublishedState)
+	a.printHeadingIfAny(len(d.Checkpoints), "checkpoints, oldest first")
 	omitted := max(len(d.Checkpoints)-maxRows, 0)
 	if omitted > 0 {
 		a.printf("... %d earlier; use -json to show all\n", omitted)
@@ -205,25 +220,26 @@ func (d *runDetails) print(a *app) {
 			summary += ", " + pluralize(cp.Attempts, "attempt", "attempts")
 		} else if cp.Kind == "action" || cp.Kind == "keep" {
 			summary = "recorded"
+		} else if ms, err := json.Number(cp.Value).Int64(); err == nil && runformat.ParseCall(cp.Name).Kind == runformat.NowKind {
+			summary, cp.Value = "returned "+formatTime(time.UnixMilli(ms)), nil
 		}
 		a.printCall(formatTime(cp.At)+"  "+cp.Name+"  "+summary, cp.Error+string(cp.Value))
 	}
 	d.printAttempts(a)
-	if len(d.PendingCalls) > 0 {
-		a.printf("\npending calls\n")
-	}
+	a.printHeadingIfAny(len(d.PendingCalls), "pending calls")
 	for _, call := range d.PendingCalls {
 		a.printCall(call.Name+"  "+call.summary(a), call.Error)
 		if limit, ok := d.limitByCall[call.Name]; ok {
 			a.printf("    see %s\n", a.commandForLimit("limits", limit))
 		}
 	}
-	if d.UnreadSignals > 0 {
-		a.printf("\n%s\n", pluralize(d.UnreadSignals, "unread signal", "unread signals"))
+	unanswered := len(d.UnansweredRequests)
+	a.printHeadingIfAny(unanswered, pluralize(unanswered, "unanswered request", "unanswered requests, oldest first"))
+	for _, q := range d.UnansweredRequests[:min(unanswered, maxRows)] {
+		a.printCall(q.Name+"  key "+q.Key, "")
 	}
-	if len(d.RejectedSignals) > 0 {
-		a.printf("\nlatest signals that do not decode\n")
-	}
+	a.printHeadingIfAny(d.UnreadSignals, pluralize(d.UnreadSignals, "unread signal", "unread signals"))
+	a.printHeadingIfAny(len(d.RejectedSignals), "latest signals that do not decode")
 	for _, signal := range d.RejectedSignals[max(len(d.RejectedSignals)-maxRows, 0):] {
 		state := "unread"
 		if signal.Dropped {
@@ -231,9 +247,7 @@ func (d *runDetails) print(a *app) {
 		}
 		a.printCall(signal.Name+"  "+state, signal.Error)
 	}
-	if len(d.Items) > 0 {
-		a.printf("\nlatest items of the stream\n")
-	}
+	a.printHeadingIfAny(len(d.Items), "latest items of the stream")
 	for _, item := range d.Items {
 		a.printf("%s", item.line(a))
 	}
@@ -249,15 +263,11 @@ func (d *runDetails) printEffects(a *app) {
 }
 
 func (d *runDetails) printAttempts(a *app) {
-	if len(d.FailedAttempts) > 0 {
-		a.printf("\nlatest failed attempts, oldest first\n")
-	}
+	a.printHeadingIfAny(len(d.FailedAttempts), "latest failed attempts, oldest first")
 	for _, attempt := range d.FailedAttempts {
 		a.printCall(fmt.Sprintf("%s  %s  attempt %d", formatTime(attempt.At), attempt.Name, attempt.Number), attempt.Error)
 	}
-	if len(d.InProgress) > 0 {
-		a.printf("\nsteps in progress\n")
-	}
+	a.printHeadingIfAny(len(d.InProgress), "steps in progress")
 	for _, attempt := range d.InProgress {
 		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At)), "")
 	}

@@ -26,6 +26,7 @@ var FeatureCommandLines = []string{
 	"limits repair -json tenants", "limits repair -json -yes tenants", "setup -json -yes -queue mail -limits",
 	"cancel -json -yes queued delayed", "delete -json -yes -flow terminated",
 	"list -json -flow -status CANCELLED",
+	"cancel -json -yes -reason duplicate mapping", "show -json -flow mapping",
 }
 
 const (
