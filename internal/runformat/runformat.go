@@ -43,7 +43,7 @@ type State struct {
 	StartedAt        time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
 	Result           Payload           `json:"result,omitzero"`
 	Signals          []Signal          `json:"signals,omitempty"`         // unread, oldest first
-	DroppedSignals   []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones, dropped for space
+	DroppedSignals   []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones; see dropSignal
 	LastSignal       int64             `json:"last_signal,omitempty"`
 	Cancel           bool              `json:"cancel,omitempty"`
 	Wakeups          int64             `json:"wakeups,omitempty"`        // counts the calls of forceWake
