@@ -60,6 +60,9 @@ func TestMain(m *testing.M) {
 		if proxies := os.Getenv(envLimitsProxies); proxies != "" {
 			log.Fatal("limits worker: ", runLimitsWorker(uri, proxies))
 		}
+		if os.Getenv(envRequestsWorker) != "" {
+			log.Fatal("requests worker: ", runRequestsWorker(uri))
+		}
 		log.Fatal("flow worker: ", runFlowWorker(uri))
 	}
 	mongotest.Main(m)
