@@ -22,6 +22,7 @@ func TestMixedVersionsFlow(t *testing.T) {
 			program := b.program(t, commit, flowPeerPackage)
 			testFlowScenarios(t, program)
 			testFlowActions(t, commit, program)
+			testFlowRequests(t, commit, program)
 			if commit == thirdRelease {
 				testFlowBesideThirdRelease(t, program)
 			}
