@@ -36,6 +36,7 @@ func TestFlow(t *testing.T) {
 		"existing runs":        testFlowShardsExistingRuns,
 		"other key":            testFlowOtherKey,
 		"actions":              testFlowActions,
+		"requests":             testFlowRequests,
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
 		client := cluster.Client(options.Client().SetMonitor(f.commands.Monitor()))
@@ -58,14 +59,15 @@ func (f *flowFixture) registerNap(calls *int) *flow.Workflow[int, int] {
 	})
 }
 
-// shardsOf returns the shards that a find, or the first statement of a delete, is sent to.
+// shardsOf returns the shards that a find, or the first statement of a delete or an update, is sent to.
 func (f *flowFixture) shardsOf(t *testing.T, command bson.Raw) (names []string) {
 	t.Helper()
+	name, collection := command.Index(0).Key(), command.Index(0).Value().StringValue()
 	filter, ok := command.Lookup("filter").DocumentOK()
 	if !ok {
-		filter = command.Lookup("deletes", "0", "q").Document()
+		filter = command.Lookup(name+"s", "0", "q").Document()
 	}
-	shards, err := explainShardQuery(t, f.db, "flow_checkpoints", filter).Lookup("shards").Array().Values()
+	shards, err := explainShardQuery(t, f.db, collection, filter).Lookup("shards").Array().Values()
 	require.NoError(t, err)
 	for _, shard := range shards {
 		names = append(names, shard.Document().Lookup("shardName").StringValue())
