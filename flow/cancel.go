@@ -40,13 +40,13 @@ func (a *activation) cancellationOf(r *run) cancellation {
 			at = cp.At
 		}
 	})
-	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), Restarts: r.Restarts})
+	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), ValidIn: r.Generation})
 }
 
 // markCancelled cancels r, unless it is cancelled already. A deadline that no engine has enforced yet still came first.
 func (r *run) markCancelled(at time.Time, reason string) {
 	if !r.Cancel {
-		r.Cancel, r.Cancelled = true, cancellation{At: wait.EarlierDeadline(at, r.pendingDeadline()), Reason: reason, Restarts: r.Restarts}
+		r.Cancel, r.Cancelled = true, cancellation{At: wait.EarlierDeadline(at, r.pendingDeadline()), Reason: reason, ValidIn: r.Generation}
 	}
 }
 

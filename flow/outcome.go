@@ -172,13 +172,13 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	if receipt := &r.CancelReceipt; receipt.ValidIn == r.Generation && (o.sawCancel || receipt.Ended) {
 		receipt.ValidIn, receipt.Ended = next.Generation, true
 	}
+	if r.Cancelled = r.CurrentCancellation(); !r.Cancelled.At.IsZero() {
+		r.Cancelled.ValidIn = next.Generation
+	}
 	next.SignalsBefore, next.UnreadBefore = a.signalsThatWouldLoop(r)
 	a.locked(func() { next.Calls = a.calls.nextGenerationCalls })
 	next.InheritedCancel = r.Cancel
 	r.GenerationState = next
-	if r.Cancelled = r.CurrentCancellation(); !r.Cancelled.At.IsZero() {
-		r.Cancelled.Restarts++
-	}
 	r.Restarts++
 	r.activate(ch)
 }

@@ -9,14 +9,14 @@ import (
 
 // Cancellation holds the time and the reason of a run's first cancellation.
 type Cancellation struct {
-	At       time.Time `json:"at"`
-	Reason   string    `json:"reason,omitempty"`
-	Restarts int64     `json:"restarts"` // if the run's count differs, an earlier release has left this value behind
+	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	At      time.Time     `json:"at"`
+	Reason  string        `json:"reason,omitempty"`
 }
 
 // CurrentCancellation returns the zero value if the run is not cancelled, or if an earlier release has cancelled or continued it.
 func (s *State) CurrentCancellation() Cancellation {
-	if !s.Cancel || s.Cancelled.Restarts != s.Restarts {
+	if !s.Cancel || s.Cancelled.ValidIn != s.Generation {
 		return Cancellation{}
 	}
 	return s.Cancelled

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -90,7 +91,7 @@ func TestCancellationWithoutAStoredTimeIsTheSameOnEveryReplay(t *testing.T) {
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(publishCancellation(t, waitFor("never")))
 		patchSnapshot(r.fixture, r.e, "r", func(run map[string]any) {
-			run["cancel"], run["cancelled"] = true, map[string]any{"at": "2020-01-01T00:00:00Z", "reason": "outdated", "restarts": 3}
+			run["cancel"], run["cancelled"] = true, map[string]any{"at": "2020-01-01T00:00:00Z", "reason": "outdated", "valid_in": bson.ObjectID{1}}
 		})
 		at := r.clock.Now()
 		r.clock.RunFor(t, time.Hour, r.e)
