@@ -2,10 +2,13 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"embed"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -25,6 +28,8 @@ func newAPI(e *flow.Engine, agent *flow.Workflow[request, string]) http.Handler 
 	})
 	mux.Handle("GET /page/{file}", http.FileServerFS(page))
 	mux.HandleFunc("GET /runs/{id}/events", func(w http.ResponseWriter, r *http.Request) { serveEvents(w, r, e, agent) })
+	mux.HandleFunc("GET /runs/{id}", func(w http.ResponseWriter, r *http.Request) { serveState(w, r, e) })
+	mux.HandleFunc("PUT /runs/{id}/budget", func(w http.ResponseWriter, r *http.Request) { reply(w, "ok", askForBudget(r, e)) })
 	mux.HandleFunc("PUT /runs/{id}", func(w http.ResponseWriter, r *http.Request) {
 		var result string
 		run, err := start(r, agent)
@@ -65,12 +70,52 @@ func start(r *http.Request, agent *flow.Workflow[request, string]) (*flow.Handle
 	return agent.Start(r.Context(), r.PathValue("id"), req, opts)
 }
 
+func serveState(w http.ResponseWriter, r *http.Request, e *flow.Engine) {
+	var current *state // stays nil until the run has begun
+	status, err := e.State(r.Context(), r.PathValue("id"), &current)
+	if err != nil {
+		reply(w, "", err)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	_ = json.NewEncoder(w).Encode(map[string]any{"status": status, "state": current}) // fails only if the client has disconnected
+}
+
+var errBudgetTooLow = errors.New("the run has already spent more than that")
+
+// askForBudget returns nil if the run has accepted the budget. The client chooses a key for each change, and repeats it in a retry.
+func askForBudget(r *http.Request, e *flow.Engine) error {
+	credits, err := strconv.Atoi(r.FormValue("credits"))
+	if err != nil || credits < 0 || r.FormValue("key") == "" {
+		return fmt.Errorf("%w: pass credits, such as 50, and a unique key", mongostore.ErrInvalid)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second) // a paused or queued run answers only once it executes
+	defer cancel()
+	var accepted bool
+	key := "budget " + r.FormValue("key") // must differ from the keys of the approval
+	if err := e.Ask(ctx, r.PathValue("id"), "budget", credits, key, &accepted); err != nil || accepted {
+		return err
+	}
+	return errBudgetTooLow
+}
+
 func reply(w http.ResponseWriter, text string, err error) {
 	switch {
-	case errors.Is(err, mongostore.ErrInvalid), errors.Is(err, mongostore.ErrNotFound), errors.Is(err, flow.ErrFinished):
+	case errors.Is(err, mongostore.ErrInvalid):
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
+	case errors.Is(err, mongostore.ErrNotFound):
+		http.Error(w, err.Error(), http.StatusNotFound)
+	case errors.Is(err, flow.ErrFinished), errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
 		http.Error(w, err.Error(), http.StatusConflict)
+	case errors.Is(err, errBudgetTooLow):
+		http.Error(w, err.Error(), http.StatusUnprocessableEntity)
+	case errors.Is(err, flow.ErrNoReply):
+		http.Error(w, "the reply is no longer available; read the run's state", http.StatusGone)
+	case errors.Is(err, flow.ErrTooManySignals):
+		http.Error(w, err.Error(), http.StatusTooManyRequests)
+	case errors.Is(err, context.DeadlineExceeded):
+		http.Error(w, "the request may still take effect; repeat it to get the answer", http.StatusGatewayTimeout)
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -61,6 +62,11 @@ func (s *service) put(path string) *httptest.ResponseRecorder { return s.do(http
 func (s *service) mustPut(path string) {
 	s.t.Helper()
 	require.Equal(s.t, "ok\n", s.put(path).Body.String(), path)
+}
+
+// events returns the events of a finished run, without the heartbeats that a slow machine adds.
+func (s *service) events(id, lastID string) string {
+	return strings.ReplaceAll(s.do(http.MethodGet, "/runs/"+id+"/events", "Last-Event-ID", lastID).Body.String(), ": heartbeat\n", "")
 }
 
 func echoTool(_ context.Context, tool, in string, onText func(string) error) (string, error) {

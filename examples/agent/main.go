@@ -5,11 +5,14 @@
 //	curl -X PUT localhost:8080/runs/1 -d question=why # waits for the result; /runs/1/start does not
 //	curl -N localhost:8080/runs/1/events              # in a second terminal
 //	curl -X PUT localhost:8080/runs/1/approve         # or reject, or cancel; in a third
+//	curl localhost:8080/runs/1                        # the stage, the budget and the credits spent
+//	curl -X PUT localhost:8080/runs/1/budget -d credits=50 -d key=change-1
 //
 // With -d tenant=acme, a run waits while its tenant has too many others. With -d paying=true, it goes first at the model.
 // With -d timeout=10m, it is cancelled after that time.
 //
-// Begin reading at workflows.go. events.go streams a run to the web page in page/.
+// Begin reading at workflows.go. job.go keeps the state and the budget, and events.go streams a run to the web page in page/.
+// docs/proxy.md has a configuration for nginx.
 package main
 
 import (

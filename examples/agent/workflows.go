@@ -25,65 +25,61 @@ func (r *request) UnmarshalJSON(data []byte) error {
 	return json.Unmarshal(data, (*fields)(r))
 }
 
+// task is the input of the child that writes the draft.
+type task struct {
+	Request request `json:"request"`
+	Notes   string  `json:"notes"`
+}
+
 // update is an item of a run's stream: a new stage, or the next piece of the draft.
 type update struct {
-	Stage    string `json:"stage,omitempty"`
-	Question string `json:"question,omitempty"`
-	Text     string `json:"text,omitempty"`
+	Stage     string `json:"stage,omitempty"`
+	Question  string `json:"question,omitempty"`
+	Text      string `json:"text,omitempty"`
+	HasWriter bool   `json:"has_writer,omitempty"` // the stage's child exists, and its stream has the draft
 }
 
 type workflows struct {
-	call       toolFunc
-	researcher *flow.Workflow[request, string]
+	call                 toolFunc
+	researcher           *flow.Workflow[request, string]
+	writer               *flow.Workflow[task, string]
+	publisher, discarder *flow.Workflow[string, string]
 }
 
 func register(e *flow.Engine, call toolFunc) *flow.Workflow[request, string] {
 	w := &workflows{call: call}
 	w.researcher = flow.Register(e, "researcher", w.research)
+	w.writer = flow.Register(e, "writer", w.write)
+	w.publisher = flow.Register(e, "publisher", w.publish)
+	w.discarder = flow.Register(e, "discarder", w.discard)
 	flow.Register(e, "digest", w.digest).Schedule("nightly",
 		func(last time.Time) time.Time { return last.Truncate(*day).Add(*day) }, // for a local time, see package flow/cron
 		func(at time.Time) time.Time { return at })
 	return flow.Register(e, "agent", w.answer)
 }
 
+// answer leaves all slow work to children, because a run cannot answer a request while it executes a step.
 func (w *workflows) answer(c *flow.Context, req request) (string, error) {
-	version := flow.Version(c, 1)
-	announce := func(u update) {
-		if version >= 1 { // older runs began without these steps
-			// A step that ignores cancellation and has no limit of attempts returns no error.
-			_ = flow.Do(c, "announce "+u.Stage, func(ctx context.Context) error { return flow.Emit(ctx, u) }, mustFinish)
-		}
+	if version := flow.Version(c, 2); version < 2 {
+		return w.answerWithoutBudget(c, req, version)
 	}
-
-	announce(update{Stage: "research", Question: fmt.Sprintf("%.2000s", req.Question)})
-	researcher, err := flow.StartChild(c, w.researcher, c.RunID()+"/research", req) // is cancelled with this run
+	j := &job{c: c, state: state{Budget: initialBudget}}
+	notes, err := delegate(j, w.researcher, req, update{Stage: "research", Question: fmt.Sprintf("%.2000s", req.Question)})
 	if err != nil {
 		return "", err
 	}
-	notes, err := researcher.Wait(c)
+	draft, err := delegate(j, w.writer, task{req, notes}, update{Stage: "draft", HasWriter: true})
 	if err != nil {
 		return "", err
 	}
-
-	announce(update{Stage: "draft"})
-	draft, err := flow.Step(c, "draft", func(ctx context.Context) (string, error) {
-		return w.call(ctx, "draft", notes, func(text string) error { return flow.Emit(ctx, update{Text: text}) })
-	}, usesModel(req))
-	if err != nil {
-		return "", err
-	}
-
-	announce(update{Stage: "review"}) // the draft is stored now, so no retry can replace the text that the user approves
-	approved, err := flow.WaitForSignal[bool](c, "approval", 48*time.Hour)
+	approved, err := j.review()
 	if errors.Is(err, flow.ErrCancelled) {
 		return "", err
 	}
-	tool := "discard" // also after ErrTimeout
 	if approved {
-		tool = "publish"
+		return delegate(j, w.publisher, draft, update{Stage: "publish"})
 	}
-	announce(update{Stage: tool})
-	return w.use(c, tool, draft, mustFinish)
+	return delegate(j, w.discarder, draft, update{Stage: "discard"}) // also after ErrTimeout
 }
 
 func (w *workflows) research(c *flow.Context, req request) (string, error) {
@@ -92,6 +88,20 @@ func (w *workflows) research(c *flow.Context, req request) (string, error) {
 		return "", err
 	}
 	return w.use(c, "summarize", pages, usesModel(req))
+}
+
+func (w *workflows) write(c *flow.Context, t task) (string, error) {
+	return flow.Step(c, "draft", func(ctx context.Context) (string, error) {
+		return w.call(ctx, "draft", t.Notes, func(text string) error { return flow.Emit(ctx, update{Text: text}) })
+	}, usesModel(t.Request))
+}
+
+func (w *workflows) publish(c *flow.Context, draft string) (string, error) {
+	return w.use(c, "publish", draft, mustFinish)
+}
+
+func (w *workflows) discard(c *flow.Context, draft string) (string, error) {
+	return w.use(c, "discard", draft, mustFinish)
 }
 
 func (w *workflows) digest(c *flow.Context, at time.Time) (string, error) {

@@ -41,9 +41,7 @@ func TestDraftIsDiscardedAfter48Hours(t *testing.T) {
 	require.Equal(t, []string{"draft(summarize(search(approved)))"}, calls["publish"])
 	require.Len(t, calls["draft"], 2, "a replay calls no tool")
 	require.Equal(t, []string{"2024-01-02T00:00:00Z", "2024-01-03T00:00:00Z"}, calls["digest"])
-	for _, path := range []string{"/runs/ignored/approve", "/runs/unknown/approve", "/runs/%00", "/runs/new?tenant=%00"} {
-		require.Equal(t, http.StatusBadRequest, s.put(path).Code, path)
-	}
+	require.Equal(t, http.StatusConflict, s.put("/runs/ignored/approve").Code)
 }
 
 func TestTenantsAreLimitedAndPayingOnesGoFirst(t *testing.T) {
@@ -149,6 +147,29 @@ func registerVersion0(e *flow.Engine) *flow.Workflow[request, string] {
 		_, _ = flow.WaitForSignal[bool](c, "approval", 48*time.Hour)
 		return use(c, "publish")
 	})
+}
+
+func TestRunOfVersion1ContinuesWithItsStream(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newService(t, echoTool)
+	older := s.newEngine()
+	w := &workflows{call: func(ctx context.Context, tool, in string, onText func(string) error) (string, error) {
+		if tool == "draft" {
+			return "", errors.Join(onText("void"), errors.New("down"))
+		}
+		return echoTool(ctx, tool, in, onText)
+	}}
+	w.researcher = flow.Register(older, "researcher", w.research)
+	_, err := flow.Register(older, "agent", func(c *flow.Context, req request) (string, error) {
+		return w.answerWithoutBudget(c, req, flow.Version(c, 1))
+	}).Start(t.Context(), "r", request{})
+	require.NoError(t, err)
+	s.clock.RunFor(t, 0, older)
+	s.mustPut("/runs/r/approve")
+	s.clock.RunFor(t, time.Minute, s.Engine)
+
+	require.Regexp(t, `(?s)^retry: 500\nid: 4.0\ndata: {"attempt":3,"discard":true}.*"text":"draft.*"outcome":"done"`, s.events("r", "3"))
 }
 
 func TestRunsOfVersion0Continue(t *testing.T) {

@@ -27,10 +27,11 @@ import (
 type agentService struct {
 	front     *httptest.Server
 	processes [2]*url.URL
+	database  string
 	drafts    chan *draftCall
 
 	current     atomic.Int32 // the index of the process that gets new requests
-	rejectNext  atomic.Bool  // the next request gets a 502
+	rejectNext  atomic.Bool  // the next action or request for events gets a 502
 	lastEventID atomic.Value // of the latest request for events
 }
 
@@ -40,20 +41,26 @@ type draftCall struct {
 	ended   <-chan struct{}
 }
 
+func buildProgram(t *testing.T, pkg string) string {
+	t.Helper()
+	program := filepath.Join(t.TempDir(), filepath.Base(pkg))
+	output, err := exec.CommandContext(t.Context(), "go", "-C", "../..", "build", "-o", program, pkg).CombinedOutput()
+	require.NoError(t, err, "%s", output)
+	return program
+}
+
 func startAgentService(t *testing.T) *agentService {
 	t.Helper()
-	program := filepath.Join(t.TempDir(), "agent")
-	output, err := exec.CommandContext(t.Context(), "go", "-C", "../..", "build", "-o", program, "./examples/agent").CombinedOutput()
-	require.NoError(t, err, "%s", output)
+	program := buildProgram(t, "./examples/agent")
 	s := &agentService{drafts: make(chan *draftCall)}
 	tools := httptest.NewServer(http.HandlerFunc(s.serveTool))
 	t.Cleanup(tools.Close)
 	s.front = httptest.NewServer(s.loadBalancer())
 	t.Cleanup(s.front.Close)
 	server := mongotest.ReplicaSet(t)
-	_, database := server.Database(t)
+	_, s.database = server.Database(t)
 	for i := range s.processes {
-		cmd := exec.CommandContext(t.Context(), program, "-listen", "127.0.0.1:0", "-database", database, "-tools", tools.URL)
+		cmd := exec.CommandContext(t.Context(), program, "-listen", "127.0.0.1:0", "-database", s.database, "-tools", tools.URL)
 		cmd.Env, cmd.Stderr = []string{"MONGODB_URI=" + server.URI()}, t.Output()
 		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 		stdout, err := cmd.StdoutPipe()
@@ -73,10 +80,11 @@ func (s *agentService) loadBalancer() http.Handler {
 		ErrorLog: log.New(io.Discard, "", 0),
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/events") {
+		isForEvents := strings.HasSuffix(r.URL.Path, "/events")
+		if isForEvents {
 			s.lastEventID.Store(r.Header.Get("Last-Event-ID"))
 		}
-		if s.rejectNext.Swap(false) {
+		if (isForEvents || r.Method == http.MethodPut) && s.rejectNext.Swap(false) {
 			http.Error(w, "no process is ready", http.StatusBadGateway)
 			return
 		}
@@ -143,6 +151,11 @@ func (p agentPage) ask(question string) {
 
 // press clicks a button that loads no page.
 func (p agentPage) press(id string) { run(p.browser, chromedp.Click(chromedp.CSS("#"+id))) }
+
+func (p agentPage) changeBudget(credits string) {
+	p.Eval("document.getElementById('credits').select(), document.execCommand('insertText', false, '" + credits + "')")
+	p.press("budget button")
+}
 
 func (p agentPage) text(id string) string {
 	return p.Eval("document.getElementById('" + id + "').innerText")

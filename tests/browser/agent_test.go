@@ -23,6 +23,7 @@ func TestAgentInABrowser(t *testing.T) {
 	}{
 		{"Streaming", testAgentStreams},
 		{"MarkupStaysText", testAgentShowsMarkupAsText},
+		{"Budget", testAgentChangesItsBudgetDuringAModelCall},
 		{"DroppedConnection", testAgentResumesInAnotherProcess},
 		{"ProxyError", testAgentResumesAfterAProxyError},
 		{"Reload", testAgentResumesAfterAReload},
@@ -53,11 +54,11 @@ func testAgentStreams(t *testing.T, s *agentService, p agentPage) {
 	p.await("draft", "Air scatters")
 	model.write(" blue \xe2\x98") // the rest of the character follows
 	p.await("draft", "Air scatters blue ")
-	require.Equal(t, "Cancel", p.controls())
+	require.Equal(t, "Cancel,Change", p.controls())
 	model.finish("\x80 light.")
 	p.await("status", awaitingApproval)
 	require.Equal(t, "Air scatters blue ☀ light.", p.text("draft"))
-	require.Equal(t, "Cancel,Approve,Reject", p.controls())
+	require.Equal(t, "Cancel,Change,Approve,Reject", p.controls())
 
 	p.press("approve")
 	p.await("status", "Done")
@@ -90,6 +91,23 @@ func beginDraft(t *testing.T, s *agentService, p agentPage) *draftCall {
 	model.write("one")
 	p.await("draft", "one")
 	return model
+}
+
+func testAgentChangesItsBudgetDuringAModelCall(t *testing.T, s *agentService, p agentPage) {
+	model := beginDraft(t, s, p)
+	p.await("spent", "Spent 30 of 100 credits")
+	p.changeBudget("29")
+	p.await("error", "Could not confirm the budget: the run has already spent more than that\n")
+	p.changeBudget("30")
+	p.await("spent", "Spent 30 of 30 credits")
+	model.finish(" two")
+	p.await("status", awaitingApproval)
+	p.press("approve")
+	p.await("status", "Waiting for a higher budget")
+	requireFitsAllScreens(t, p.browser, "agent")
+	p.changeBudget("50")
+	p.await("detail", "publish(one two)")
+	p.await("spent", "Spent 35 of 50 credits")
 }
 
 func testAgentResumesInAnotherProcess(t *testing.T, s *agentService, p agentPage) {

@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -50,9 +49,7 @@ func (b *browser) submit(action string) string {
 
 func TestCommandGuardsTheMonitorInABrowser(t *testing.T) {
 	t.Parallel()
-	program := filepath.Join(t.TempDir(), "mongostore")
-	output, err := exec.CommandContext(t.Context(), "go", "-C", "../..", "build", "-o", program, "./cmd/mongostore").CombinedOutput()
-	require.NoError(t, err, "%s", output)
+	program := buildProgram(t, "./cmd/mongostore")
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
 	before := s.Inspect(t, "stuck")

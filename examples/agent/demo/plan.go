@@ -34,7 +34,7 @@ func planRun(i int) plan {
 
 // modelCalls returns the effects that need the model, by the ID of the run that asks for each.
 func (p plan) modelCalls() map[string]effect {
-	return map[string]effect{p.id + "/research": p.effects[1], p.id: p.draft}
+	return map[string]effect{p.id + "/research": p.effects[1], p.id + "/draft": p.draft}
 }
 
 func (p plan) result() string { return p.effects[stepsPerRun-1].result() }
