@@ -215,7 +215,7 @@ test/alerts: ## test the Prometheus rules of otelmongostore; needs promtool
 	@promtool test rules otelmongostore/alerts_test.yml
 
 .PHONY: test/browser
-test/browser: ## test the monitor and the agent example's page in Chromium
+test/browser: ## test the monitor and the agent example's page in Chromium, also behind nginx
 	@echo "mongostore: testing the module tests/browser"
 	@cd tests/browser && $(TEST) browser $(TESTFLAGS) ./...
 
