@@ -17,7 +17,7 @@ import (
 type Source interface{ source() source }
 
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
-// same T for the WaitForSignal that reads it.
+// same T for the WaitForSignal or Answer that reads it. A request of Engine.Ask that does not decode is rejected and dropped.
 func OnSignal[T any](name string) Source {
 	return source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 }

@@ -11,8 +11,8 @@ import (
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until
 // there is one. It may be called repeatedly with one name, but in only one branch of a Parallel, ForEach or Map.
 //
-// The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout has
-// already expired. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
+// The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout takes any
+// unread signal without waiting. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
 // and a timeout. A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals.
 //
 // In a cancelled run, WaitForSignal skips a signal from Workflow.SignalWithStart, unless the signal was sent before Engine.Cancel. The

@@ -265,3 +265,21 @@ func TestFormerLeaseHolderCannotReplaceAReplyOrTheState(t *testing.T) {
 		require.Equal(t, 5, r.state())
 	})
 }
+
+func TestOneDeadlineOverSeveralAnswersLosesNoRequestInAnOutage(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		r.start(func(c *flow.Context, count int) (_ int, err error) {
+			for deadline := flow.Now(c, "opened").Add(time.Hour); err == nil; {
+				err = flow.Answer(c, "add", deadline.Sub(flow.Now(c, fmt.Sprint(count))), func(int) int { count++; return count })
+			}
+			return count, nil
+		})
+		r.drain(r.e)
+		r.send("a", 1)
+		r.send("b", 1)
+		r.clock.Advance(2 * time.Hour)
+		r.drain(r.e)
+
+		require.Equal(t, 2, result(r.fixture, r.w.Handle("r")))
+	})
+}
