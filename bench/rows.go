@@ -33,7 +33,7 @@ func newRow(name, unit, measured, baseline string, target float64) row {
 func allBenchmarks() []benchmark {
 	return slices.Concat(
 		defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), limitBenchmarks(), streamBenchmarks(),
-		overloadBenchmarks(), scalingBenchmarks(),
+		requestBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
 	)
 }
 
@@ -132,6 +132,24 @@ func streamBenchmarks() []benchmark {
 	}}, {run: withDeadline(measureCancellation), rows: []row{
 		newRow("streams/cancel", "µs", "slowest", "limit", 1),
 	}}}
+}
+
+func requestBenchmarks() []benchmark {
+	return []benchmark{
+		{run: withDeadline(measureAskLatency), rows: []row{
+			newRow("requests/latency/local", "µs", "ask", "signal", 1.3),
+			newRow("requests/latency/remote", "µs", "remote ask", "remote signal", 1.3),
+			newRow("requests/latency/history", "µs", "history", "signal", 1.3),
+			newRow("requests/latency/replies", "µs", "replies", "signal", 1.3)}},
+		{run: withDeadline(measureAskBurst), rows: []row{
+			newRow("requests/burst", "s", "one", "many", 0)}},
+		{run: withDeadline(measureAskPolls), rows: []row{
+			newRow("requests/polls/many", "commands per second", "many", "unshared", 0),
+			newRow("requests/polls/one", "commands per second", "one", "unshared", 0)}},
+		{run: withDeadline(measureSetState), rows: []row{
+			newRow("requests/state/commits", "commits", "state"+commitsSuffix, "none"+commitsSuffix, 0),
+			newRow("requests/state/time", "s", "state", "none", 0)}},
+	}
 }
 
 func scalingBenchmarks() []benchmark {

@@ -23,6 +23,19 @@ var tables = []table{
 		{"flow/concurrent/cpu", "CPU per workflow, 32 at a time"},
 		{"flow/single/cpu", "CPU per workflow, one at a time"},
 	}},
+	{"requests", []column{{mongostore, "`Ask`"}, {baseline, "`Signal` to `Result`"}}, true, []line{
+		{"requests/latency/local", "caller on the executing engine"},
+		{"requests/latency/history", "the same, run with 100 replies"},
+		{"requests/latency/replies", "the same, 100 replies and then `ContinueAsNew`"},
+		{"requests/latency/remote", "caller on an engine that does not execute"},
+	}},
+	{"requests-load", []column{{mongostore, "`flow`"}, {baseline, "baseline"}}, false, []line{
+		{"requests/polls/many", "1,000 callers waiting on 1,000 runs"},
+		{"requests/polls/one", "the same on one run"},
+		{"requests/burst", "seconds to answer 1,000 concurrent requests to one run, beside 1,000 runs"},
+		{"requests/state/commits", "200 steps of 10 ms with `SetState`, beside none"},
+		{"requests/state/time", "seconds for those steps"},
+	}},
 	{"jobs-default", peerColumns, true, []line{
 		{"enqueue", enqueueLabel},
 		{"drain", drainLabel},
