@@ -10,9 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, and the reason from Engine.CancelWith. After
-// StartOptions.Timeout, it returns the deadline and no reason. A child of StartChild inherits both from its parent. The results are zero
-// until a call of this branch has returned ErrCancelled, so they are the same on every replay.
+// Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, or the deadline of StartOptions.Timeout if that
+// is earlier. reason is empty unless Engine.CancelWith has cancelled the run. A child of StartChild inherits both from its parent. The
+// results are zero until a call of this branch has returned ErrCancelled, so they are the same on every replay.
 func (c *Context) Cancellation() (at time.Time, reason string) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()

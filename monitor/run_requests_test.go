@@ -110,7 +110,7 @@ func TestCancelFormsStoreAReason(t *testing.T) {
 			runs.Clock.Advance(5 * time.Minute)
 		}
 		shown := "ago, with the reason: " + padding + shownMarkupAndControls
-		requireTexts(t, pages, "r", "cancellation: requested 10 min "+shown)
+		requireTexts(t, pages, "r", "cancellation: 10 min "+shown)
 		require.NotRegexp(t, "<script|\x1b", monitortest.Get(t, pages, runURL("r")).Body)
 		runs.Clock.RunFor(t, 2*time.Hour, runs.Engine)
 		requireTexts(t, pages, "r", "DONE", shown)

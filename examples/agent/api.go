@@ -102,11 +102,9 @@ func askForBudget(r *http.Request, e *flow.Engine) error {
 
 func reply(w http.ResponseWriter, text string, err error) {
 	switch {
-	case errors.Is(err, mongostore.ErrInvalid):
+	case errors.Is(err, mongostore.ErrInvalid), errors.Is(err, mongostore.ErrNotFound), errors.Is(err, flow.ErrFinished):
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case errors.Is(err, mongostore.ErrNotFound):
-		http.Error(w, err.Error(), http.StatusNotFound)
-	case errors.Is(err, flow.ErrFinished), errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
+	case errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
 		http.Error(w, err.Error(), http.StatusConflict)
 	case errors.Is(err, errBudgetTooLow):
 		http.Error(w, err.Error(), http.StatusUnprocessableEntity)

@@ -52,10 +52,10 @@ func TestRepeatedAnnouncementNeitherRepeatsNorVoidsTheDraft(t *testing.T) {
 			if attempts++; attempts > 1 {
 				return err
 			}
-			for range e.Stream(t.Context(), "r", 0) { // waits until the item is stored
+			for _, err = range e.Stream(t.Context(), "r", 0) { // waits until the item is stored
 				break
 			}
-			return errors.New("crashed")
+			return errors.Join(err, errors.New("crashed"))
 		})
 	}).Start(t.Context(), "r", request{})
 	require.NoError(t, err)
@@ -92,13 +92,11 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 	for _, path := range []string{
 		"/runs/new/start?timeout=soon", "/runs/new/start?timeout=-1s", "/runs/%00", "/runs/new?tenant=%00", "/runs/r/budget?credits=50",
 		"/runs/r/budget?key=k", "/runs/r/budget?key=k&credits=-1", "/runs/r/budget?key=k&credits=1.5", "/runs/r/budget?key=%00&credits=50",
+		"/runs/new/cancel", "/runs/new/approve", "/runs/new/budget?key=k&credits=50",
 	} {
 		require.Equal(t, http.StatusBadRequest, s.put(path).Code, path)
 	}
-	for _, path := range []string{"/runs/new/cancel", "/runs/new/approve", "/runs/new/budget?key=k&credits=50"} {
-		require.Equal(t, http.StatusNotFound, s.put(path).Code, path)
-	}
-	require.Equal(t, http.StatusNotFound, s.do(http.MethodGet, "/runs/new").Code)
+	require.Equal(t, http.StatusBadRequest, s.do(http.MethodGet, "/runs/new").Code)
 	for _, lastID := range []string{"x", "-1", "1.-1", "1.1.1"} {
 		require.Equal(t, http.StatusBadRequest, s.do(http.MethodGet, "/runs/r/events", "Last-Event-ID", lastID).Code, lastID)
 	}

@@ -78,6 +78,9 @@ func readStreams(ctx context.Context, e *flow.Engine, id string, at cursor, even
 			continue
 		}
 		for item, err := range e.Stream(ctx, childID(id, ev.Stage), at.writer) {
+			if errors.Is(err, mongostore.ErrNotFound) { // the writer has finished earlier, so its retention ends earlier too
+				break
+			}
 			ev, err := decodeEvent(item, err)
 			if err != nil {
 				return err

@@ -46,7 +46,7 @@ func delegate[In any](j *job, w *flow.Workflow[In, string], in In, u update) (st
 	}
 	j.announce(u)
 	j.cancelErr = j.await(child, time.Time{})
-	return child.Wait(j.c) // also after a cancellation, which must not hide a publication
+	return child.Wait(j.c) // also after a cancellation, so that the run ends only once the model has stopped
 }
 
 func childID(runID, stage string) string { return runID + "/" + stage }

@@ -44,7 +44,7 @@ func (s *service) requireState(status, stage string, spent, budget int) {
 }
 
 // The browser tests change the budget during a call of the model.
-func TestBudgetChangesInEveryStage(t *testing.T) {
+func TestBudgetChangesUntilThePublication(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	var failing atomic.Value
@@ -73,14 +73,45 @@ func TestBudgetChangesInEveryStage(t *testing.T) {
 	require.Equal(t, http.StatusOK, s.changeBudget(31, "d"), "a late retry")
 	s.requireState("WAITING", "review", 30, 40)
 	s.mustPut("/runs/r/approve")
-	runUntil("publish")
-	require.Equal(t, http.StatusOK, s.changeBudget(50, "e"))
-	s.requireState("WAITING", "publish", 35, 50)
 	runUntil("")
 
-	require.Equal(t, http.StatusConflict, s.changeBudget(60, "f"))
+	require.Equal(t, http.StatusBadRequest, s.changeBudget(60, "f"))
 	require.Equal(t, http.StatusUnprocessableEntity, s.changeBudget(9, "low"))
-	s.requireState("DONE", "publish", 35, 50)
+	s.requireState("DONE", "publish", 35, 40)
+}
+
+func TestApprovedDraftIsDiscardedIfTheBudgetStaysTooLow(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newService(t, echoTool)
+	s.mustPut("/runs/r/start")
+	require.Equal(t, http.StatusOK, s.changeBudget(30, "a"))
+	s.mustPut("/runs/r/approve")
+	s.clock.RunFor(t, 49*time.Hour, s.Engine)
+
+	s.requireState("DONE", "discard", 30, 30)
+	require.NoError(t, s.Delete(t.Context(), childID("r", "draft")))
+	require.Contains(t, s.events("r", ""), `"outcome":"done"`)
+}
+
+func TestTerminateEndsTheRetriesOfAPublication(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	var attempts atomic.Int64
+	s := newService(t, func(_ context.Context, tool, in string, _ func(string) error) (string, error) {
+		if tool == "publish" {
+			return "", fmt.Errorf("attempt %d has failed", attempts.Add(1))
+		}
+		return in, nil
+	})
+	s.mustPut("/runs/r/start")
+	s.mustPut("/runs/r/approve")
+	s.clock.RunFor(t, time.Second, s.Engine)
+	require.Positive(t, attempts.Swap(0))
+	require.NoError(t, s.Terminate(t.Context(), "r", ""))
+	s.clock.RunFor(t, time.Hour, s.Engine)
+
+	require.Zero(t, attempts.Load())
 }
 
 // The run handles the last change exactly at the deadline, when no time is left.

@@ -40,25 +40,22 @@ type update struct {
 }
 
 type workflows struct {
-	call                 toolFunc
-	researcher           *flow.Workflow[request, string]
-	writer               *flow.Workflow[task, string]
-	publisher, discarder *flow.Workflow[string, string]
+	call       toolFunc
+	researcher *flow.Workflow[request, string]
+	writer     *flow.Workflow[task, string]
 }
 
 func register(e *flow.Engine, call toolFunc) *flow.Workflow[request, string] {
 	w := &workflows{call: call}
 	w.researcher = flow.Register(e, "researcher", w.research)
 	w.writer = flow.Register(e, "writer", w.write)
-	w.publisher = flow.Register(e, "publisher", w.publish)
-	w.discarder = flow.Register(e, "discarder", w.discard)
 	flow.Register(e, "digest", w.digest).Schedule("nightly",
 		func(last time.Time) time.Time { return last.Truncate(*day).Add(*day) }, // for a local time, see package flow/cron
 		func(at time.Time) time.Time { return at })
 	return flow.Register(e, "agent", w.answer)
 }
 
-// answer leaves all slow work to children, because a run cannot answer a request while it executes a step.
+// answer leaves the calls of the model to children, because a run cannot answer a request while it executes a step.
 func (w *workflows) answer(c *flow.Context, req request) (string, error) {
 	if version := flow.Version(c, 2); version < 2 {
 		return w.answerWithoutBudget(c, req, version)
@@ -73,13 +70,18 @@ func (w *workflows) answer(c *flow.Context, req request) (string, error) {
 		return "", err
 	}
 	approved, err := j.review()
+	if approved {
+		err = j.spend(prices["publish"])
+	}
 	if errors.Is(err, flow.ErrCancelled) {
 		return "", err
 	}
-	if approved {
-		return delegate(j, w.publisher, draft, update{Stage: "publish"})
+	tool := "discard" // also after ErrTimeout
+	if approved && err == nil {
+		tool = "publish"
 	}
-	return delegate(j, w.discarder, draft, update{Stage: "discard"}) // also after ErrTimeout
+	j.announce(update{Stage: tool})
+	return w.use(c, tool, draft, mustFinish) // no child, so that Terminate ends its retries; the budget no longer matters
 }
 
 func (w *workflows) research(c *flow.Context, req request) (string, error) {
@@ -94,14 +96,6 @@ func (w *workflows) write(c *flow.Context, t task) (string, error) {
 	return flow.Step(c, "draft", func(ctx context.Context) (string, error) {
 		return w.call(ctx, "draft", t.Notes, func(text string) error { return flow.Emit(ctx, update{Text: text}) })
 	}, usesModel(t.Request))
-}
-
-func (w *workflows) publish(c *flow.Context, draft string) (string, error) {
-	return w.use(c, "publish", draft, mustFinish)
-}
-
-func (w *workflows) discard(c *flow.Context, draft string) (string, error) {
-	return w.use(c, "discard", draft, mustFinish)
 }
 
 func (w *workflows) digest(c *flow.Context, at time.Time) (string, error) {

@@ -41,7 +41,7 @@ func TestDraftIsDiscardedAfter48Hours(t *testing.T) {
 	require.Equal(t, []string{"draft(summarize(search(approved)))"}, calls["publish"])
 	require.Len(t, calls["draft"], 2, "a replay calls no tool")
 	require.Equal(t, []string{"2024-01-02T00:00:00Z", "2024-01-03T00:00:00Z"}, calls["digest"])
-	require.Equal(t, http.StatusConflict, s.put("/runs/ignored/approve").Code)
+	require.Equal(t, http.StatusBadRequest, s.put("/runs/ignored/approve").Code)
 }
 
 func TestTenantsAreLimitedAndPayingOnesGoFirst(t *testing.T) {

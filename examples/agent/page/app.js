@@ -92,7 +92,8 @@ function render({stage, question, text, attempt, discard, outcome, detail}) {
   if (stage || outcome) {
     const focused = document.activeElement;
     $("status").textContent = labels[stage ?? outcome];
-    $("approve").hidden = $("reject").hidden = stage !== "review";
+    $("reject").hidden = stage !== "review";
+    $("approve").hidden = stage !== "review" || !$("draft").textContent; // an older process does not send the writer's text
     $("cancel").hidden = !["research", "draft", "budget", "review"].includes(stage);
     $("budget").hidden = Boolean(outcome);
     if (focused.closest("[hidden]")) $("status").focus(); // a keyboard user keeps their place
