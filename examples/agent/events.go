@@ -78,7 +78,7 @@ func readStreams(ctx context.Context, e *flow.Engine, id string, at cursor, even
 			continue
 		}
 		for item, err := range e.Stream(ctx, childID(id, ev.Stage), at.writer) {
-			if errors.Is(err, mongostore.ErrNotFound) { // the writer has finished earlier, so its retention ends earlier too
+			if errors.Is(err, mongostore.ErrNotFound) && at.writer == 0 { // the writer was purged first; a partial draft stays an error
 				break
 			}
 			ev, err := decodeEvent(item, err)

@@ -95,7 +95,7 @@ function render({stage, question, text, attempt, discard, outcome, detail}) {
     $("reject").hidden = stage !== "review";
     $("approve").hidden = stage !== "review" || !$("draft").textContent; // an older process does not send the writer's text
     $("cancel").hidden = !["research", "draft", "budget", "review"].includes(stage);
-    $("budget").hidden = Boolean(outcome);
+    $("budget").hidden = $("cancel").hidden;
     if (focused.closest("[hidden]")) $("status").focus(); // a keyboard user keeps their place
   }
   if (outcome) {
