@@ -246,6 +246,29 @@ func (f flowSupport) CommitUnlessLeased(ctx context.Context, run any) error {
 	return err
 }
 
+// CheckPause reports whether a run is paused, and whether an engine may be executing it.
+func (f flowSupport) CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error) {
+	fields := bson.D{{Key: "paused_at", Value: 1}, {Key: "leased", Value: document.MayHaveHolderExpr(document.Seconds(f.cfg.Clock.Now()))}}
+	doc, err := f.readExecutionFields(ctx, "check", id, fields)
+	_, isPaused = document.PausedSince(doc)
+	isLeased, _ = doc.Lookup("leased").BooleanOK()
+	return isPaused, isLeased, err
+}
+
+// CommitWhilePaused revokes an expired lease, and commits a run with *Changes. Returns ErrConflict if the run is leased or not paused.
+func (f flowSupport) CommitWhilePaused(ctx context.Context, run, changes any) error {
+	c, err := f.encodeCommit(ctx, run.(Execution), changes.(*Changes))
+	if err != nil {
+		return err
+	}
+	if _, err := f.changeSchedule(ctx, "revoke the lease of", c.header.ID, f.documentRules.RevokeExpiredLease); err != nil {
+		return err
+	}
+	c.contents.RequiresPause = true
+	_, err = f.applyEncodedCommit(ctx, c)
+	return err
+}
+
 // Executions returns the store's executions collection.
 func (f flowSupport) Executions() *mongox.DurableCollection { return f.executions }
 

@@ -189,7 +189,7 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited {
 		a.position.countNewCheckpointLocked()
 	}
-	a.calls.noteCheckpointLocked(cp.Name)
+	a.calls.noteCheckpointLocked(cp)
 }
 
 const writeTimeoutWhenStopping = time.Second

@@ -109,7 +109,7 @@ func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	return f
 }
 
-func (r *run) startedAt() time.Time { return cmp.Or(r.StartedAt, r.Generation.Timestamp()) }
+func (r *run) startedAt() time.Time { return cmp.Or(r.StartedAt, r.generations()[0].Timestamp()) }
 
 // RunField implements document.Run.
 func (r *run) RunField(queue string) document.RunField {

@@ -59,9 +59,10 @@ func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
 	t.nextGenerationCalls = calls
 }
 
-func (t *callTable) noteCheckpointLocked(name string) {
-	t.hasNewCheckpoint = true
-	t.removeLocked(name)
+// noteCheckpointLocked raises lastSeq past a checkpoint of another process. Otherwise a Rewind to it would keep the calls that follow it.
+func (t *callTable) noteCheckpointLocked(cp *checkpoint) {
+	t.hasNewCheckpoint, t.lastSeq = true, max(t.lastSeq, cp.Seq)
+	t.removeLocked(cp.Name)
 }
 
 func (t *callTable) noteRetryRequestLocked(name string, request int64) {

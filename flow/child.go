@@ -118,7 +118,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // seq is reserved for the child's result, so the start sorts first even if it is stored later
-	cp = c.storeCheckpoint(c.mapItem.addBegunCount(cp))
+	cp = c.storeCheckpoint(c.addOrigin(cp))
 	a.clean.addUnresolvedAttempts(-1)
 	return cp
 }

@@ -226,6 +226,15 @@ func (c *Context) replayLatestResume(checkpointName func(string, int) string, ca
 func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
 	cp.At, cp.Seq = c.activation.now(), c.activation.calls.reserveSeqs(1)
 	cp.Duration = max(cp.At.Sub(since), 0)
+	return c.addOrigin(cp)
+}
+
+// addOrigin notes in a new checkpoint which branch has made it, and whether it is the first after a failed activation.
+func (c *Context) addOrigin(cp *checkpoint) *checkpoint {
+	if a := c.activation; a.event.Attempt > 1 {
+		a.locked(func() { cp.Recovered = !a.calls.hasNewCheckpoint })
+	}
+	cp.Branch = string(c.path)
 	return c.mapItem.addBegunCount(cp)
 }
 

@@ -45,7 +45,7 @@ func (r *run) clearCancellation() {
 
 // pendingDelayAndDeadline returns Pending entries for the run's start time and its deadline, if those still apply.
 func (r *run) pendingDelayAndDeadline() (pending []Pending) {
-	since := r.Generation.Timestamp()
+	since := r.generations()[0].Timestamp()
 	if r.isDelayed() {
 		pending = append(pending, Pending{Name: runformat.StartCall, Since: since, Until: r.StartAt})
 	}

@@ -93,6 +93,10 @@ type Checkpoint struct {
 	At time.Time
 	// Duration is the time from when the call was first reached until At, including any retries.
 	Duration time.Duration
+	// Resolved means that Engine.ResolveStep has stored the outcome.
+	Resolved bool
+	// Recovered marks the first checkpoint after an engine has crashed, lost the run's lease or met a database error.
+	Recovered bool
 
 	engine *Engine
 	runID  string
@@ -157,7 +161,7 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	for _, cp := range checkpoints {
 		d.Checkpoints = append(d.Checkpoints, Checkpoint{
 			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration,
-			engine: e, runID: id, data: cp.Data,
+			Resolved: cp.Resolved, Recovered: cp.Recovered, engine: e, runID: id, data: cp.Data,
 		})
 		consumed[cp.Signal] = true
 		delete(r.Calls, cp.Name)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 )
@@ -79,7 +81,7 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
 	inherited.signalWaitCounts, inherited.resumableFailures, inherited.passedActions = maps.Clone(c.signalWaitCounts), nil, nil
-	path := slices.Concat(c.path, branchPath{{c.parallelCallCount, index}})
+	path := c.path + branchPath(strconv.Itoa(c.parallelCallCount)+"."+strconv.Itoa(index)+"/")
 	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
 }
 
@@ -110,14 +112,14 @@ func (s *branchState) join(branch branchState) {
 	}
 }
 
-// branchPath identifies a branch by the calls of Parallel that lead to it. The function itself has an empty path.
-type branchPath []struct{ call, branch int }
+// branchPath identifies a branch by a "<call>.<branch>/" for each Parallel that leads to it. The function itself has an empty path.
+type branchPath string
 
 // isConcurrentWith reports whether the paths lead into different branches of one Parallel.
 func (p branchPath) isConcurrentWith(other branchPath) bool {
 	for i := range min(len(p), len(other)) {
 		if p[i] != other[i] {
-			return p[i].call == other[i].call
+			return strings.Count(string(p[:i]), ".") > strings.Count(string(p[:i]), "/") // they differ in a branch, and not in a call
 		}
 	}
 	return false

@@ -49,7 +49,7 @@ const maxUnreachedPayments = 100
 func (a *activation) applyUnreachedPaymentsLocked(r *run) {
 	all := maps.Clone(r.UnreachedPayments)
 	maps.DeleteFunc(all, func(step string, generation bson.ObjectID) bool {
-		return generation == r.Generation && a.position.usedNames[runformat.StepCall(step, 0)]
+		return slices.Contains(r.generations(), generation) && a.position.usedNames[runformat.StepCall(step, 0)]
 	})
 	for _, step := range a.unreachedStepsLocked(runformat.PaymentRole) {
 		if _, isListed := all[step]; !isListed && len(all) < maxUnreachedPayments {

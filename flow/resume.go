@@ -115,9 +115,9 @@ func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
 	switch {
 	case len(child.failedCalls()) == 0:
 		return child.notResumableError()
-	case parent.isUnfinishedIn(child.Parent.Generation) && parent.ResumedChildren[child.ID] > child.Parent.Resumes:
+	case parent.hasStarted(child) && !runformat.IsFinished(parent.Status) && parent.ResumedChildren[child.ID] > child.Parent.Resumes:
 		return nil // the parent was resumed, and will reopen the child
-	case parent.Generation == child.Parent.Generation && slices.ContainsFunc(parent.failedCalls(), isChild):
+	case parent.hasStarted(child) && slices.ContainsFunc(parent.failedCalls(), isChild):
 		return e.resumeFinished(ctx, q, parent)
 	}
 	return fmt.Errorf("%w, and can be resumed only once its parent %q has ended with its error", child.finishedError(), child.ParentID)
@@ -183,16 +183,16 @@ func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []stepOr
 // loadOrReopenChild returns the child, or nil if it no longer exists. resumes is how often the parent has resumed this child. A failed
 // child is reopened only if it has recorded a lower count, so repeating the call does not reopen the child twice.
 func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call stepOrChildRef, resumes int) (child *run, _ error) {
-	parent := parentRun.generationID()
 	q, err := e.queueNamed(call.Queue)
 	if err != nil {
 		return nil, err
 	}
 	var calls []stepOrChildRef
 	err = q.update(ctx, call.Child, func(r *run, ch *mongostore.Changes) error {
-		if child, calls = r, nil; r.parentGeneration() != parent || r.Parent.Resumes >= resumes {
+		if child, calls = r, nil; !parentRun.hasStarted(r) || r.Parent.Resumes >= resumes {
 			return errUnchanged
 		}
+		r.Parent.Generation = parentRun.Generation // Rewind may have replaced the generation that started the child
 		if r.Parent.Resumes, calls = resumes, r.failedCalls(); len(calls) == 0 {
 			return nil
 		}
@@ -206,7 +206,7 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		return q.ackAllEntries(ctx, r.ID, ch) // remove the event that reports the old failure to the parent, if it is still pending
 	})
 	switch err = ignoreErrUnchanged(err); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && child.parentGeneration() != parent:
+	case errors.Is(err, mongostore.ErrNotFound), err == nil && !parentRun.hasStarted(child):
 		return nil, nil
 	case err != nil:
 		return nil, err

@@ -51,6 +51,16 @@ func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
 func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
+// generations returns the generations that rewinds have replaced, and then the current one. Only the first is dated at its start.
+func (r *run) generations() []bson.ObjectID {
+	return append(slices.Clip(r.CurrentRewind().Earlier), r.Generation)
+}
+
+// hasStarted reports whether child belongs to r's current history.
+func (r *run) hasStarted(child *run) bool {
+	return child.ParentID == r.ID && slices.Contains(r.generations(), child.Parent.Generation)
+}
+
 // isUnfinishedIn reports whether the run is unfinished and in the given generation.
 func (r *run) isUnfinishedIn(generation bson.ObjectID) bool {
 	return r.Generation == generation && !runformat.IsFinished(r.Status)

@@ -171,5 +171,5 @@ func (c *Context) isChildReady(r *run, w waitCall, ch childRef, isLate func(time
 		return false
 	}
 	c.stopIf(err)
-	return stored.parentGeneration() == a.generationID() && runformat.IsFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
+	return r.hasStarted(stored) && runformat.IsFinished(stored.Status) && !isLate(inspection.Summary.FinishedAt)
 }

@@ -132,8 +132,8 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 }
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
-// key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew or a rerun, and
-// when the ID of a deleted run is used again.
+// key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew, Rewind or a rerun,
+// and when the ID of a deleted run is used again.
 func IdempotencyKey(ctx context.Context) string {
 	id, ok := ctx.Value(stepContextKey{}).(stepID)
 	if !ok {

@@ -33,6 +33,7 @@ type Contents struct {
 
 	DropsTraceTimes bool // remove the times of all trace steps, because the document has no space for them
 	RequiresNoLease bool // the commit fails with a conflict while a relay holds the lease
+	RequiresPause   bool // it also fails unless the execution is paused, and any lease that Interrupt has revoked has ended
 }
 
 // Emit is an event to append to the execution's outbox.

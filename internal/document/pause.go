@@ -110,6 +110,17 @@ func leaseIsHeldExpr(now float64) bson.D {
 	return and(leaseStillHasTokenExpr, compare(activeLeaseEndExpr(now), "$ne", nil))
 }
 
+// MayHaveHolderExpr is true while a lease lasts, even if Interrupt has revoked it.
+func MayHaveHolderExpr(now float64) bson.D {
+	return or(leaseIsHeldExpr(now), compare(timeOrNullExpr("$lease.revoked_until"), "$gt", now))
+}
+
+// RevokeExpiredLease is like Interrupt, for the expired lease of a paused execution. No claim replaces that, so its holder could renew it.
+func (r *Rules) RevokeExpiredLease(now float64) (conditions bson.D, update bson.A) {
+	conditions = bson.D{pausedFilter, e("$expr", and(leaseStillHasTokenExpr, not(leaseIsHeldExpr(now))))}
+	return conditions, append(bson.A{r.stageToStoreNextEntryIDInLease(), removeHolderStage}, r.rescheduleStages(now)...)
+}
+
 // Interrupt returns the conditions and update that turn a live lease into a failed attempt. The backoff ends when
 // the lease would have, because the holder may not notice the loss before then.
 func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update bson.A) {

@@ -30,6 +30,9 @@ func (c *Commit) appendRunFields(dst []byte) []byte {
 
 // appendUnleasedCondition makes the commit fail while a relay holds the lease.
 func (c *Commit) appendUnleasedCondition(dst []byte) []byte {
+	if c.RequiresPause {
+		return appendConditions(dst, bson.D{pausedFilter, e("$nor", bson.A{op("$expr", MayHaveHolderExpr(c.Now))})})
+	}
 	if !c.RequiresNoLease {
 		return dst
 	}

@@ -34,7 +34,7 @@ func (s *State) UnansweredRequests() []Request {
 	return slices.DeleteFunc(slices.Clone(s.Requests), Request.IsAnswered)
 }
 
-// IsUnread reports whether no wait had taken the request's signal at the run's last commit.
+// IsUnread reports whether the request has no answer, and no wait had taken its signal at the run's last commit.
 func (s *State) IsUnread(q Request) bool {
-	return slices.ContainsFunc(s.Signals, func(s Signal) bool { return s.Number == q.Signal })
+	return !q.IsAnswered() && slices.ContainsFunc(s.Signals, func(s Signal) bool { return s.Number == q.Signal })
 }

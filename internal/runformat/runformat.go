@@ -76,6 +76,7 @@ type State struct {
 	Published      *Payload     `json:"published,omitempty"`       // from SetState
 	PublishedAfter int64        `json:"published_after,omitempty"` // the signal of the last Answer that Published includes
 	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
+	Rewound        Rewind       `json:"rewound,omitzero"`          // read it with CurrentRewind
 }
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.
@@ -151,6 +152,8 @@ type CallState struct {
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
 	Role        StepRole  `json:"role,omitempty"`
+	Branch      string    `json:"branch,omitempty"`       // of a step; see branchPath
+	MustResolve bool      `json:"must_resolve,omitempty"` // Rewind has dropped the action's resolved result, so an attempt could repeat it
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.

@@ -25,7 +25,7 @@ const (
 	KindKeep   = "keep"
 )
 
-// GenerationID identifies a generation of a run, and so a set of checkpoints. Start and each ContinueAsNew begin a generation.
+// GenerationID identifies a generation of a run, and so a set of checkpoints. Start, ContinueAsNew and Rewind begin a generation.
 type GenerationID struct {
 	Generation bson.ObjectID
 	Run        string
@@ -73,6 +73,8 @@ type Checkpoint struct {
 	Role                runformat.StepRole // empty unless the call is a step
 	Action              string             // for KindAction, the registered name
 	KeptSteps           []string           // for KindKeep, the decoded Data
+	Branch              string             // the call's branch; empty for the function itself, and in earlier releases
+	Resolved, Recovered bool               // as in flow.Checkpoint
 }
 
 // StartedChild returns the run ID of a child, if cp records its successful start.
@@ -96,14 +98,16 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	if cp.MapName != "" {
 		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.MapName), "begun", int64(cp.BegunItems))
 	}
-	if cp.Role != "" {
-		doc = bsoncore.AppendStringElement(doc, "role", string(cp.Role))
+	for _, field := range [...][2]string{{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}} {
+		if name, text := field[0], field[1]; text != "" {
+			doc = bsoncore.AppendStringElement(doc, name, text)
+		}
 	}
-	if cp.Action != "" {
-		doc = bsoncore.AppendStringElement(doc, "action", cp.Action)
+	if cp.Resolved {
+		doc = bsoncore.AppendBooleanElement(doc, "resolved", true)
 	}
-	if cp.Message != "" {
-		doc = bsoncore.AppendStringElement(doc, "error", cp.Message)
+	if cp.Recovered {
+		doc = bsoncore.AppendBooleanElement(doc, "recovered", true)
 	}
 	if cp.Signal != 0 {
 		doc = bsoncore.AppendInt64Element(doc, "signal", cp.Signal)
@@ -141,7 +145,9 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	}
 	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
 	at, _ := doc.Lookup("at").TimeOK()
-	cp.At, cp.Role = at.UTC(), runformat.StepRole(text("role"))
+	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
+	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
+	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()
 	var reason string
 	switch cp.Kind {
 	case KindResult, KindError, KindSignal, KindTimeout, KindCancelled:

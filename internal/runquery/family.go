@@ -3,9 +3,12 @@ package runquery
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
@@ -55,4 +58,20 @@ func (q *Queue) WithParentIn(ctx context.Context, queue string, children []Row) 
 		hasOtherParent[rawbson.String(doc.Lookup("_id"))] = rawbson.String(doc.Lookup("link", "captures", "0")) != queue
 	}
 	return slices.DeleteFunc(children, func(r Row) bool { return hasOtherParent[r.ID] }), err
+}
+
+// QueueNames returns the name of this queue, and those of the store's other queues that the user may list.
+func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
+	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
+	defer cancel()
+	_, own := q.store.Origin()
+	prefix := strings.TrimSuffix(q.store.Prefix(), runformat.QueuePrefix(own))
+	pattern, names := regexp.MustCompile("^"+regexp.QuoteMeta(prefix)+"flow_(?:([A-Za-z0-9]+)_)?executions$"), []string{own}
+	collections, err := q.store.Database().ListCollectionNames(ctx, bson.D{}, options.ListCollections().SetAuthorizedCollections(true))
+	for _, collection := range slices.Sorted(slices.Values(collections)) {
+		if m := pattern.FindStringSubmatch(collection); m != nil && m[1] != own {
+			names = append(names, m[1])
+		}
+	}
+	return names, err
 }

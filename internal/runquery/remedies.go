@@ -177,6 +177,10 @@ type Control interface {
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.
 	RetryNow(ctx context.Context, id string) error
+	// Preview checks a repair as Repair does, and writes nothing. An error that an exception can avoid comes with the sections.
+	Preview(ctx context.Context, repair Repair) (Preview, error)
+	// Repair rewinds a run or resolves a step. It returns a Refusal if token is neither empty nor the current Preview.Token.
+	Repair(ctx context.Context, repair Repair, token string) error
 	// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot.
 	CheckSnapshot(id string, snapshot []byte) error
 }

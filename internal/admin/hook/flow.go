@@ -43,6 +43,8 @@ type RunLeases interface {
 	CheckRun(ctx context.Context, run any) (RunState, error)
 	DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error)
 	WasBuried(event any) bool
+	CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error)
+	CommitWhilePaused(ctx context.Context, run, changes any) error
 	CommitUnderLease(ctx context.Context, run any, token string, restartsAttemptCount bool) error
 }
 

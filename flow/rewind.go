@@ -1,0 +1,222 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// Rewind drops the checkpoint with the name from, such as "step tax", and all later ones, also in other branches. It reopens a finished
+// run. Nothing is undone, and every step that then executes has a new IdempotencyKey, so effects are repeated. except names checkpoints to
+// keep, and pending waits that keep their deadlines. Dropped signals become unread again, except from itself, and dropped children are
+// deleted. See docs/repair.md for all rules.
+//
+// First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. Until from has a new
+// checkpoint, repeating the call changes nothing, so repeat it after an error of the database.
+//
+// Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, or if an
+// action might be repeated or left open. Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.
+// Returns ErrInvalid if an argument is invalid, id belongs to a schedule, or ctx has an open transaction.
+func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) error {
+	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: from, Except: except}, "")
+}
+
+// rewind copies the kept checkpoints into a new generation, and switches to that with one commit. Deleting the others in place would not
+// be atomic, and would keep the idempotency keys, for which a service would return the same wrong result.
+type rewind struct {
+	*repair
+	from       *checkpoint
+	isExcepted map[string]bool // by run.currentCall
+	kept       *runlog.History
+	dropped    []*checkpoint // oldest first
+	signals    []signal      // the unread signals after the rewind
+	deleted    []*descendant // each precedes its children
+
+	// copies holds the checkpoints that earlier tries have copied, by their old generation, so that a retry is quick.
+	copies map[bson.ObjectID]*runlog.History
+}
+
+func (w *rewind) plan(ctx context.Context) error {
+	w.args.Except = slices.Compact(slices.Sorted(slices.Values(w.args.Except)))
+	last := w.run.CurrentRewind()
+	if w.from = w.history.Get(w.args.Call); w.from == nil && len(last.Earlier) > 0 && last.From == w.args.Call {
+		if !slices.Equal(last.Except, w.args.Except) {
+			return refuse("run %q has already been rewound to %q, with other exceptions; check its checkpoints", w.run.ID, last.From)
+		}
+		w.preview.IsRepeat, w.kept = true, w.history
+		w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, last) }
+		return w.planDescendants(ctx)
+	}
+	if err := cmp.Or(w.checkActionsAreSettled(), w.selectCheckpoints()); err != nil {
+		return err
+	}
+	if err := w.planDescendants(ctx); err != nil {
+		return err
+	}
+	w.apply = w.copyAndSwitch
+	w.describe() // an exception can avoid the refusals below, so the operator needs the preview with them
+	return cmp.Or(w.checkDroppedActions(), w.checkChildren(), w.selectSignals())
+}
+
+// selectCheckpoints checks the arguments, and splits the history into w.kept and w.dropped.
+func (w *rewind) selectCheckpoints() error {
+	r := w.run
+	switch {
+	case w.from == nil:
+		return invalid("from", `must name a checkpoint of the run, such as "step charge"`)
+	case runformat.ParseCall(w.from.Name).Kind == runformat.ChildKind:
+		return invalid("from", fmt.Sprintf("must not be a child's result; to run the child again, rewind to %q", r.currentCall(w.from.Name)))
+	case w.from.Name == runformat.VersionCall && len(w.args.Except) > 0: // Version would return 0
+		return invalid("except", "must be empty if the version is dropped")
+	}
+	for _, name := range w.args.Except {
+		call := r.currentCall(name)
+		_, isPending := r.Calls[call]
+		if w.history.Get(call) == nil && (!isPending || !isWaitName(call)) || call == r.currentCall(w.from.Name) {
+			return invalid("except", fmt.Sprintf("must name a checkpoint other than from, or a pending wait, got %q", shorten(name, maxNameBytes)))
+		}
+		w.isExcepted = withKey(w.isExcepted, call, true)
+	}
+	w.kept = new(runlog.History)
+	for _, cp := range w.stored {
+		call, decisive := r.currentCall(cp.Name), cp
+		if runformat.ParseCall(cp.Name).Kind == runformat.ChildKind { // a child reports once, so its result stays with its start
+			decisive = w.history.Get(call)
+		}
+		if decisive != nil && (decisive.Seq < w.from.Seq || w.isExcepted[call]) {
+			w.kept.Add(cp)
+		} else {
+			w.dropped = append(w.dropped, cp)
+		}
+	}
+	return nil
+}
+
+func isWaitName(name string) bool {
+	kind := runformat.ParseCall(name).Kind
+	return kind == runformat.SleepKind || kind == runformat.SignalKind || kind == runformat.SelectKind
+}
+
+// checkActionsAreSettled refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
+func (w *rewind) checkActionsAreSettled() error {
+	r := w.run
+	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
+		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
+		switch isOpen := action.State == runformat.ActionOpen; {
+		case r.IsUndoing(), action.State == runformat.ActionUndone:
+			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and start a new run", r.ID)
+		case isOpen && runformat.IsFinished(r.Status) && (r.Status != runformat.Done || w.history.Get(step) == nil):
+			return refuse("run %q has ended with the action %q open, and may have begun its undo; check that, and start a new run", r.ID, step)
+		case w.history.Get(step) == nil:
+			return refuse("the action %q has no outcome; resolve it first, or let it finish", step)
+		}
+	}
+	return nil
+}
+
+// checkDroppedActions refuses to forget an action's effect. A resolved action may be the target, so that a wrong result can be replaced.
+func (w *rewind) checkDroppedActions() error {
+	for _, cp := range w.dropped {
+		if cp.Kind == runlog.KindKeep || isSuccessfulAction(cp) && (cp != w.from || !cp.Resolved) {
+			return refuse("%q records an action's effect, and cannot be dropped; keep it as an exception, or rewind to a later checkpoint", cp.Name)
+		}
+	}
+	return nil
+}
+
+func isSuccessfulAction(cp *checkpoint) bool {
+	return cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult
+}
+
+func (w *rewind) selectSignals() error {
+	w.signals = slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
+	for _, cp := range w.dropped {
+		if cp.Kind == runlog.KindSignal && cp != w.from {
+			w.signals = append(w.signals, signal{Number: cp.Signal, Name: runformat.ParseCall(cp.Name).Name, Payload: cp.Data, At: cp.At})
+		}
+	}
+	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
+	if !areWithinSignalLimits(w.signals) {
+		return fmt.Errorf("%w: run %q cannot hold the dropped ones; rewind to a later checkpoint", ErrTooManySignals, w.run.ID)
+	}
+	return nil
+}
+
+func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
+	r, ch := *w.run, mongostore.Changes{}
+	if w.copies[r.Generation] == nil { // date the generation ahead, so that no scan for orphans deletes the copies before the commit
+		id := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
+		w.copies[r.Generation] = &runlog.History{ID: id}
+	}
+	next := w.copies[r.Generation]
+	if err := w.checkpoints.Copy(ctx, w.kept, next); err != nil {
+		return err
+	}
+	if r.Stream, err = w.streams.AfterRewind(ctx, w.history.ID, r.Stream, w.dropped); err != nil {
+		return err
+	}
+	if err := w.ackAllEntries(ctx, r.ID, &ch); err != nil { // replace the wake event too, because a former lease holder may still ack it
+		return err
+	}
+	w.resetState(&r, next.ID.Generation)
+	r.reopenInDoubt(&ch, w.now())
+	if err := w.commit(ctx, &r, ch); err != nil {
+		return err
+	}
+	return w.deleteDropped(ctx, r.Rewound)
+}
+
+// resetState moves r to the next generation, without the state that depends on the dropped checkpoints.
+func (w *rewind) resetState(r *run, next bson.ObjectID) {
+	old := w.run
+	r.GenerationState = runformat.GenerationState{
+		Generation: next, Input: old.Input, InheritedCancel: old.InheritedCancel, Resumes: old.Resumes, ResumedChildren: old.ResumedChildren,
+		ChildQueues: old.ChildQueues, SignalsBefore: old.SignalsBefore, UnreadBefore: old.UnreadBefore, Maps: old.Maps, Calls: old.Calls,
+	}
+	maps.DeleteFunc(r.Maps, func(name string, _ runformat.MapState) bool { return w.kept.Get(name) == nil })
+	maps.DeleteFunc(r.Calls, func(name string, _ callState) bool { return !w.isExcepted[name] })
+	if from := w.from; isStepName(from.Name) {
+		state := callState{Since: w.now(), Pending: true, Role: from.Role, Branch: from.Branch, MustResolve: isSuccessfulAction(from)}
+		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
+		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
+	}
+	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
+	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.from.Name, Except: w.args.Except, Earlier: old.generations()}
+	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
+		if *validIn == old.Generation {
+			*validIn = next
+		}
+	}
+}
+
+// reopenInDoubt makes a rewound run due, or queues it. The run is not clean, so that a cancellation cannot hide a dropped step's effect.
+func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
+	r.cancelTimer(ch)
+	if r.Status = runformat.Running; !r.Cancel {
+		r.Deadline = time.Time{}
+	}
+	if r.activateOrEnqueue(ch, now); r.isQueued() {
+		r.Tickets[0].MayHaveBegun = true
+	}
+	r.setCleanVersion(false)
+	r.packIfNearlyFull()
+}
+
+// deleteDropped deletes the dropped children and the old generation. After a crash here, createChild and the scan for orphans do so.
+func (w *rewind) deleteDropped(ctx context.Context, done runformat.Rewind) error {
+	old := generationID{Generation: done.Earlier[len(done.Earlier)-1], Run: w.run.ID}
+	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.Delete(ctx, old)); err != nil {
+		return fmt.Errorf("flow: run %q is rewound; repeat the rewind to delete its dropped children and checkpoints: %w", w.run.ID, err)
+	}
+	return nil
+}

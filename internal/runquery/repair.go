@@ -1,0 +1,44 @@
+package runquery
+
+import "github.com/execstore/mongostore"
+
+// Repair holds the arguments of flow.Engine.Rewind, or of flow.Engine.ResolveStep if Resolves is set.
+type Repair struct {
+	Run, Call string
+	Except    []string
+	Resolves  bool
+	Result    any
+	Failure   error
+}
+
+// Preview describes a Repair to an operator. The command and the monitor show the same texts.
+type Preview struct {
+	Sections []Section `json:"sections"`
+	Notes    []string  `json:"notes"`
+	IsRepeat bool      `json:"-"` // the repair has been made already
+	Token    string    `json:"-"` // identifies the previewed effect, for Control.Repair
+}
+
+// Section lists the calls that a repair affects in one way.
+type Section struct {
+	Title string        `json:"title"`
+	Calls []PreviewCall `json:"calls"`
+}
+
+// PreviewCall is an entry of a Section.
+type PreviewCall struct {
+	Name      string   `json:"name"`
+	Marks     []string `json:"marks,omitempty"`
+	MayExcept bool     `json:"-"` // Repair.Except may have Name
+}
+
+// UncheckedJSONWarning applies to every value that an operator types.
+const UncheckedJSONWarning = "The JSON is not checked against the workflow's type, and is stored unencrypted. A wrong type blocks the run."
+
+// Refusal says why a run's state forbids a repair, and what to do instead. Nothing was changed.
+type Refusal string
+
+func (r Refusal) Error() string { return "flow: " + string(r) }
+
+// Unwrap returns mongostore.ErrConflict.
+func (Refusal) Unwrap() error { return mongostore.ErrConflict }
