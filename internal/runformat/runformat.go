@@ -59,7 +59,7 @@ type State struct {
 	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
 	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see recordNoWaitingStepBegan
 	AncestorLimits   []string          `json:"ancestor_limits,omitempty"`  // see heldLimits
-	Restarts         int64             `json:"restarts,omitempty"`         // the number of earlier generations
+	Restarts         int64             `json:"restarts,omitempty"`         // counts reruns and ContinueAsNew
 	StartAt          time.Time         `json:"start_at,omitzero"`          // the end of the run's delay
 	Timeout          time.Duration     `json:"timeout,omitempty"`          // from StartOptions
 	Deadline         time.Time         `json:"deadline,omitzero"`          // zero until the run may begin
