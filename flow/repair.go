@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
@@ -29,22 +27,21 @@ func refuse(format string, args ...any) error { return runquery.Refusal(fmt.Spri
 
 func (e engineControl) Preview(ctx context.Context, args runquery.Repair) (runquery.Preview, error) {
 	p := &repair{Engine: e.Engine, args: args}
-	err := p.plan(ctx, nil)
+	err := p.plan(ctx)
 	return p.preview, err
 }
 
 // maxRepairTries lets a repair outlast other commits, such as signals, which a pause does not stop.
-const maxRepairTries = 20
+const maxRepairTries = 10
 
 func (e engineControl) Repair(ctx context.Context, args runquery.Repair, token string) error {
 	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {
 		return err
 	}
-	copies := map[bson.ObjectID]*runlog.History{}
 	for range maxRepairTries {
 		p := &repair{Engine: e.Engine, args: args}
-		if err := p.plan(ctx, copies); err != nil {
+		if err := p.plan(ctx); err != nil {
 			return err
 		}
 		if token != "" && token != p.preview.Token && !p.preview.IsRepeat {
@@ -57,8 +54,8 @@ func (e engineControl) Repair(ctx context.Context, args runquery.Repair, token s
 	return refuse("run %q keeps changing; stop the senders of its signals, and try again", args.Run)
 }
 
-// plan checks the repair, and sets p.preview and p.apply. It writes nothing. See rewind.copies.
-func (p *repair) plan(ctx context.Context, copies map[bson.ObjectID]*runlog.History) error {
+// plan checks the repair, and sets p.preview and p.apply. It writes nothing.
+func (p *repair) plan(ctx context.Context) error {
 	if err := validateName("id", p.args.Run); err != nil {
 		return err
 	}
@@ -69,7 +66,7 @@ func (p *repair) plan(ctx context.Context, copies map[bson.ObjectID]*runlog.Hist
 	if p.args.Resolves {
 		err = p.planResolve()
 	} else {
-		err = (&rewind{repair: p, copies: copies}).plan(ctx)
+		err = (&rewind{repair: p}).plan(ctx)
 	}
 	p.preview.Token = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, p.run.Generation, p.preview.Sections, p.preview.Notes)))
 	return err

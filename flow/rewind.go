@@ -41,23 +41,17 @@ type rewind struct {
 	dropped    []*checkpoint // oldest first
 	signals    []signal      // the unread signals after the rewind
 	deleted    []*descendant // each precedes its children
-
-	// copies holds the checkpoints that earlier tries have copied, by their old generation, so that a retry is quick.
-	copies map[bson.ObjectID]*runlog.History
 }
 
 func (w *rewind) plan(ctx context.Context) error {
 	w.args.Except = slices.Compact(slices.Sorted(slices.Values(w.args.Except)))
-	last := w.run.CurrentRewind()
-	if w.from = w.history.Get(w.args.Call); w.from == nil && len(last.Earlier) > 0 && last.From == w.args.Call {
-		if !slices.Equal(last.Except, w.args.Except) {
-			return refuse("run %q has already been rewound to %q, with other exceptions; check its checkpoints", w.run.ID, last.From)
-		}
-		w.preview.IsRepeat, w.kept = true, w.history
-		w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, last) }
-		return w.planDescendants(ctx)
+	if w.from = w.history.Get(w.args.Call); w.from == nil && isStepName(w.args.Call) { // after Resume, the step has another name
+		w.from = w.history.Get(w.run.currentCall(w.args.Call))
 	}
-	if err := cmp.Or(w.checkActionsAreSettled(), w.selectCheckpoints()); err != nil {
+	if last := w.run.CurrentRewind(); w.from == nil && last.From != "" && last.From == w.args.Call {
+		return w.planRepeat(ctx, last)
+	}
+	if err := cmp.Or(w.checkActionStates(), w.selectCheckpoints()); err != nil {
 		return err
 	}
 	if err := w.planDescendants(ctx); err != nil {
@@ -68,13 +62,23 @@ func (w *rewind) plan(ctx context.Context) error {
 	return cmp.Or(w.checkDroppedActions(), w.checkChildren(), w.selectSignals())
 }
 
+// planRepeat finishes the deletions of the latest rewind. No commit follows, so it confirms that the history was not being deleted.
+func (w *rewind) planRepeat(ctx context.Context, last runformat.Rewind) error {
+	if hasEnded, err := w.checkpoints.HasEnded(ctx, w.history.ID, false); err != nil || hasEnded || !slices.Equal(last.Except, w.args.Except) {
+		return cmp.Or(err, refuse("an earlier rewind of run %q has dropped %q; rewind to one of its current checkpoints", w.run.ID, last.From))
+	}
+	w.preview.IsRepeat, w.kept = true, w.history
+	w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, last) }
+	return w.planDescendants(ctx)
+}
+
 // selectCheckpoints checks the arguments, and splits the history into w.kept and w.dropped.
 func (w *rewind) selectCheckpoints() error {
 	r := w.run
 	switch {
 	case w.from == nil:
 		return invalid("from", `must name a checkpoint of the run, such as "step charge"`)
-	case runformat.ParseCall(w.from.Name).Kind == runformat.ChildKind:
+	case isChildResult(w.from.Name):
 		return invalid("from", fmt.Sprintf("must not be a child's result; to run the child again, rewind to %q", r.currentCall(w.from.Name)))
 	case w.from.Name == runformat.VersionCall && len(w.args.Except) > 0: // Version would return 0
 		return invalid("except", "must be empty if the version is dropped")
@@ -90,7 +94,8 @@ func (w *rewind) selectCheckpoints() error {
 	w.kept = new(runlog.History)
 	for _, cp := range w.stored {
 		call, decisive := r.currentCall(cp.Name), cp
-		if runformat.ParseCall(cp.Name).Kind == runformat.ChildKind { // a child reports once, so its result stays with its start
+		// A child reports once, so its result stays with its start. An action's record goes with its outcome, or the action would be open.
+		if isChildResult(cp.Name) || cp.Kind == runlog.KindAction && call != r.currentCall(w.from.Name) {
 			decisive = w.history.Get(call)
 		}
 		if decisive != nil && (decisive.Seq < w.from.Seq || w.isExcepted[call]) {
@@ -102,13 +107,15 @@ func (w *rewind) selectCheckpoints() error {
 	return nil
 }
 
+func isChildResult(name string) bool { return runformat.ParseCall(name).Kind == runformat.ChildKind }
+
 func isWaitName(name string) bool {
 	kind := runformat.ParseCall(name).Kind
 	return kind == runformat.SleepKind || kind == runformat.SignalKind || kind == runformat.SelectKind
 }
 
-// checkActionsAreSettled refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
-func (w *rewind) checkActionsAreSettled() error {
+// checkActionStates refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
+func (w *rewind) checkActionStates() error {
 	r := w.run
 	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
 		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
@@ -152,15 +159,16 @@ func (w *rewind) selectSignals() error {
 	return nil
 }
 
+const maxCopiesPerInsert = 1000
+
 func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	r, ch := *w.run, mongostore.Changes{}
-	if w.copies[r.Generation] == nil { // date the generation ahead, so that no scan for orphans deletes the copies before the commit
-		id := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
-		w.copies[r.Generation] = &runlog.History{ID: id}
-	}
-	next := w.copies[r.Generation]
-	if err := w.checkpoints.Copy(ctx, w.kept, next); err != nil {
-		return err
+	// Date the generation ahead, so that no scan for orphans deletes the copies before the commit.
+	next := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
+	for series := range slices.Chunk(slices.Collect(maps.Values(w.kept.All())), maxCopiesPerInsert) {
+		if err := w.checkpoints.InsertInOrder(ctx, next, series); err != nil {
+			return err
+		}
 	}
 	if r.Stream, err = w.streams.AfterRewind(ctx, w.history.ID, r.Stream, w.dropped); err != nil {
 		return err
@@ -168,7 +176,7 @@ func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	if err := w.ackAllEntries(ctx, r.ID, &ch); err != nil { // replace the wake event too, because a former lease holder may still ack it
 		return err
 	}
-	w.resetState(&r, next.ID.Generation)
+	w.resetState(&r, next.Generation)
 	r.reopenInDoubt(&ch, w.now())
 	if err := w.commit(ctx, &r, ch); err != nil {
 		return err
@@ -184,19 +192,28 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 		ChildQueues: old.ChildQueues, SignalsBefore: old.SignalsBefore, UnreadBefore: old.UnreadBefore, Maps: old.Maps, Calls: old.Calls,
 	}
 	maps.DeleteFunc(r.Maps, func(name string, _ runformat.MapState) bool { return w.kept.Get(name) == nil })
-	maps.DeleteFunc(r.Calls, func(name string, _ callState) bool { return !w.isExcepted[name] })
+	maps.DeleteFunc(r.Calls, func(name string, call callState) bool { return !w.isExcepted[name] && !call.Cancelled })
 	if from := w.from; isStepName(from.Name) {
 		state := callState{Since: w.now(), Pending: true, Role: from.Role, Branch: from.Branch, MustResolve: isSuccessfulAction(from)}
 		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}
+	for _, cp := range w.dropped {
+		if isSkippedByCancel(cp) { // the run is not clean, so it could otherwise ship a cancelled order
+			r.Calls = withKey(r.Calls, cp.Name, callState{Since: w.now(), Cancelled: true, Added: true})
+		}
+	}
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
-	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.from.Name, Except: w.args.Except, Earlier: old.generations()}
+	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations()}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {
 			*validIn = next
 		}
 	}
+}
+
+func isSkippedByCancel(cp *checkpoint) bool {
+	return cp.Kind == runlog.KindCancelled && !isWaitName(cp.Name) && !isChildResult(cp.Name)
 }
 
 // reopenInDoubt makes a rewound run due, or queues it. The run is not clean, so that a cancellation cannot hide a dropped step's effect.

@@ -89,7 +89,7 @@ func (w *rewind) planDescendant(ctx context.Context, d *descendant) (err error) 
 // checkChildren refuses to repeat a child that has had a successful action, or whose history is incomplete and may hide one. It also
 // refuses to keep a child whose result is lost, because the run would wait for it forever.
 func (w *rewind) checkChildren() error {
-	const refusal = "the descendant %q %s; keep %q as an exception, or rewind to a later checkpoint"
+	const refusal = "the descendant %q %s; keep %q as an exception, rewind to a later checkpoint, or start a new run"
 	exists := map[[2]string]bool{} // by the IDs of the parent and the child
 	for _, d := range w.deleted {
 		exists[[2]string{d.ParentID, d.ID}] = true

@@ -11,18 +11,18 @@ import (
 
 // The titles of a preview's sections.
 const (
-	repeatedSteps   = "Steps that run again"
-	begunSteps      = "Steps that had begun, and start over"
-	discardedSignal = "Signal that is discarded"
-	returnedSignals = "Signals that become unread again"
-	deletedChildren = "Children that are deleted, and run again"
-	failedChildren  = "Children that have not succeeded, and do not run again"
-	restartedCalls  = "Waits and other calls that start afresh"
-	exceptedCalls   = "Exceptions, which are kept"
+	repeatedSteps    = "Steps that run again"
+	begunSteps       = "Steps that had begun, and start over"
+	discardedSignals = "Signals that are discarded"
+	returnedSignals  = "Signals that become unread again"
+	deletedChildren  = "Children that are deleted, and run again"
+	failedChildren   = "Children that have not succeeded, and do not run again"
+	restartedCalls   = "Waits and other calls that start afresh"
+	exceptedCalls    = "Exceptions, which are kept"
 )
 
 var sectionOrder = []string{
-	repeatedSteps, begunSteps, discardedSignal, returnedSignals, deletedChildren, failedChildren, restartedCalls, exceptedCalls,
+	repeatedSteps, begunSteps, discardedSignals, returnedSignals, deletedChildren, failedChildren, restartedCalls, exceptedCalls,
 }
 
 // describe sets the sections and the notes of the preview.
@@ -32,13 +32,13 @@ func (w *rewind) describe() {
 		byTitle[title] = append(byTitle[title], runquery.PreviewCall{Name: name, Marks: marks, MayExcept: mayExcept})
 	}
 	for _, cp := range w.dropped {
-		if call := r.currentCall(cp.Name); call == cp.Name {
-			add(w.sectionOf(cp), call, call != r.currentCall(w.from.Name), w.marksOf(call, cp.Role, cp.Branch)...)
+		if call := r.currentCall(cp.Name); call == cp.Name && !isSkippedByCancel(cp) {
+			add(w.sectionOf(cp), call, call != r.currentCall(w.from.Name), w.marksOf(cp)...)
 		}
 	}
 	for _, name := range r.unfinishedCalls(w.history) {
-		if call := r.Calls[name]; isStepName(name) {
-			add(begunSteps, name, false, w.marksOf(name, call.Role, call.Branch)...)
+		if call := r.Calls[name]; isStepName(name) && !call.Cancelled {
+			add(begunSteps, name, false, w.marksOf(&checkpoint{Name: name, Role: call.Role, Branch: call.Branch})...)
 		} else if isWaitName(name) && call.Select == "" && !w.isExcepted[name] {
 			add(restartedCalls, name, true)
 		}
@@ -48,8 +48,11 @@ func (w *rewind) describe() {
 			add(deletedChildren, start, false, "in run "+d.ParentID)
 		}
 		for _, cp := range d.stored {
+			cp.Branch = "" // a branch of the child cannot be compared with one of the run
 			if isStepName(cp.Name) && d.currentCall(cp.Name) == cp.Name {
-				add(repeatedSteps, cp.Name, false, append(w.marksOf(cp.Name, cp.Role, ""), "in run "+d.ID)...)
+				add(repeatedSteps, cp.Name, false, append(w.marksOf(cp), "in run "+d.ID)...)
+			} else if cp.Kind == runlog.KindSignal {
+				add(discardedSignals, cp.Name, false, "in run "+d.ID)
 			}
 		}
 	}
@@ -92,19 +95,22 @@ func (w *rewind) sectionOf(cp *checkpoint) string {
 	case cp.Kind != runlog.KindSignal:
 		return restartedCalls
 	case cp == w.from:
-		return discardedSignal
+		return discardedSignals
 	}
 	return returnedSignals
 }
 
-func (w *rewind) marksOf(name string, role runformat.StepRole, branch string) (marks []string) {
+func (w *rewind) marksOf(cp *checkpoint) (marks []string) {
 	byRole := map[runformat.StepRole]string{
 		runformat.PaymentRole: "IgnoreCancel", runformat.ActionRole: "action", "": "may have IgnoreCancel or be in another branch",
 	}
-	if isStepName(name) && byRole[role] != "" {
-		marks = append(marks, byRole[role])
+	if isStepName(cp.Name) && byRole[cp.Role] != "" {
+		marks = append(marks, byRole[cp.Role])
 	}
-	if branchPath(branch).isConcurrentWith(branchPath(w.from.Branch)) {
+	if cp.Resolved {
+		marks = append(marks, "was resolved by hand")
+	}
+	if branchPath(cp.Branch).isConcurrentWith(branchPath(w.from.Branch)) {
 		marks = append(marks, "in another branch")
 	}
 	return marks
@@ -114,8 +120,10 @@ func (w *rewind) addNotes() {
 	r := w.run
 	w.noteIf(true, "Nothing is undone, and each step gets a new idempotency key, so effects can be repeated. "+
 		"That includes a step that a crash or a termination has interrupted, which may not be listed.")
-	w.noteIf(r.Cancel, "The run stays cancelled. It may still execute the first dropped step of each branch.")
+	w.noteIf(r.Cancel, "The run stays cancelled. It may still execute the next step of each branch, and the steps before an exception.")
 	w.noteIf(r.Status == runformat.Done && w.history.HasActions(), "If the run now fails, it undoes the actions that no Keep has kept.")
-	w.noteIf(w.from.Kind == runlog.KindSignal, "The run needs another such signal, even if a Select has chosen this one.")
-	w.noteIf(w.from.Resolved && isSuccessfulAction(w.from), "The action is not attempted, and blocks the run until you resolve it again.")
+	w.noteIf(w.from.Kind == runlog.KindSignal, "The run needs another such signal, with a new key, even if a Select has chosen this one.")
+	w.noteIf(len(r.Requests) > 0, "A request keeps its first reply, even if the run now decides otherwise.")
+	w.noteIf(w.from.Role == runformat.ActionRole, "The action keeps its stored input, and a cancellation does not stop it.")
+	w.noteIf(w.from.Resolved && isSuccessfulAction(w.from), "Resolve the action again before you end the pause, or it blocks the run.")
 }
