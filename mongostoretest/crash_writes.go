@@ -31,7 +31,7 @@ func isCrashPoint(m *proxy.Message) bool {
 // onlyAwaitsDurability reports whether m consists of rawbson.NoChange updates. A slow reply causes them, so counting
 // them would shift the later writes of one trial, and no trial would crash at one of those.
 func onlyAwaitsDurability(m *proxy.Message) bool {
-	updates := arrayValues(m.Request.Lookup("updates"))
+	updates := rawbson.ArrayValues(m.Request.Lookup("updates"))
 	return len(updates) > 0 && !slices.ContainsFunc(updates, func(update bson.RawValue) bool {
 		statement, _ := update.DocumentOK()
 		return statement.Lookup("u", "$unset", rawbson.AbsentField).IsZero()
@@ -72,7 +72,7 @@ func describeWrite(m *proxy.Message) string {
 func writtenIDs(m *proxy.Message) []string {
 	ids := formatIDs(m.Request.Lookup("query", "_id"))
 	for field, path := range map[string][]string{"documents": {"_id"}, "updates": {"q", "_id"}, "deletes": {"q", "_id"}} {
-		for _, value := range arrayValues(m.Request.Lookup(field)) {
+		for _, value := range rawbson.ArrayValues(m.Request.Lookup(field)) {
 			if statement, ok := value.DocumentOK(); ok {
 				ids = append(ids, formatIDs(statement.Lookup(path...))...)
 			}
@@ -94,7 +94,7 @@ func formatIDs(id bson.RawValue) (ids []string) {
 		if position, ok := doc.Lookup("name").Int64OK(); ok && hasRun {
 			return []string{fmt.Sprintf("items from %d of %s", position, run)}
 		}
-		for _, value := range append(arrayValues(doc.Lookup("$in")), doc.Lookup("$eq")) {
+		for _, value := range append(rawbson.ArrayValues(doc.Lookup("$in")), doc.Lookup("$eq")) {
 			ids = append(ids, formatIDs(value)...)
 		}
 		return ids
@@ -103,13 +103,4 @@ func formatIDs(id bson.RawValue) (ids []string) {
 		return []string{text}
 	}
 	return []string{id.String()}
-}
-
-func arrayValues(v bson.RawValue) []bson.RawValue {
-	array, ok := v.ArrayOK()
-	if !ok {
-		return nil
-	}
-	values, _ := array.Values() // the server rejects a malformed command
-	return values
 }

@@ -63,7 +63,7 @@ func waitingTickets(ctx context.Context, runs *mongostore.Store) (map[string]int
 	})
 	byRun := make(map[string]int, len(docs))
 	for _, doc := range docs {
-		for _, entry := range append(arrayValues(doc.Lookup("tickets", "others")), doc.Lookup("tickets")) {
+		for _, entry := range append(rawbson.ArrayValues(doc.Lookup("tickets", "others")), doc.Lookup("tickets")) {
 			count, _ := rawbson.WholeNumber(rawbson.Field(entry, "count"))
 			byRun[rawbson.String(doc.Lookup("_id"))] += int(count)
 		}
@@ -118,12 +118,12 @@ func isLimitsCollection(name string) bool {
 // background and in each Drain, so their number and order vary.
 func onlySchedulesLimit(m *proxy.Message) bool {
 	return m.Command != "insert" && isLimitsCollection(collectionOf(m)) &&
-		!slices.ContainsFunc(arrayValues(m.Request.Lookup("updates")), setsSnapshot)
+		!slices.ContainsFunc(rawbson.ArrayValues(m.Request.Lookup("updates")), setsSnapshot)
 }
 
 func setsSnapshot(statement bson.RawValue) bool {
 	update := rawbson.Field(statement, "u")
-	return slices.ContainsFunc(append(arrayValues(update), update), func(stage bson.RawValue) bool {
+	return slices.ContainsFunc(append(rawbson.ArrayValues(update), update), func(stage bson.RawValue) bool {
 		return !rawbson.Field(rawbson.Field(stage, "$set"), "data").IsZero()
 	})
 }

@@ -215,9 +215,7 @@ func asTime(v bson.RawValue) time.Time {
 }
 
 func asStrings(v bson.RawValue) []string {
-	list, _ := v.ArrayOK()
-	values, _ := list.Values()
-	return mapSlice(values, rawbson.String)
+	return mapSlice(rawbson.ArrayValues(v), rawbson.String)
 }
 
 func stringFieldValues(docs []bson.Raw, field string) []string {

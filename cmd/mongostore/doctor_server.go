@@ -205,9 +205,7 @@ func (x *checkup) unreachableMembers(ctx context.Context) (names []string) {
 	if err != nil {
 		return nil // a missing privilege, or not a replica set; the write decides the check
 	}
-	members, _ := status.Lookup("members").ArrayOK()
-	values, _ := members.Values()
-	for _, m := range values {
+	for _, m := range rawbson.ArrayValues(status.Lookup("members")) {
 		member, _ := m.DocumentOK()
 		if health, ok := member.Lookup("health").AsFloat64OK(); ok && health == 0 {
 			names = append(names, rawbson.String(member.Lookup("name")))

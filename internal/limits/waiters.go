@@ -127,7 +127,7 @@ func anyWaiterQuery(limit string) document.Query {
 func (f waiterFilter) parseMatchingWaiters(doc bson.Raw, isOtherIndex bool) (found []waiter, ok bool) {
 	entries := []bson.RawValue{doc.Lookup("tickets")}
 	if isOtherIndex {
-		entries = arrayValues(rawbson.LookupNested(doc, "tickets", "others"))
+		entries = rawbson.ArrayValues(rawbson.LookupNested(doc, "tickets", "others"))
 	}
 	for _, entry := range entries {
 		if limit, _ := rawbson.Field(entry, "limit").StringValueOK(); limit != f.limitName {
@@ -148,7 +148,7 @@ func parseWaiter(doc bson.Raw, entry bson.RawValue, isOtherIndex bool) (w waiter
 	priority, hasPriority := rawbson.WholeNumber(rawbson.Field(entry, "priority"))
 	keys := []bson.RawValue{rawbson.Field(entry, "key")}
 	if isOtherIndex {
-		keys = arrayValues(keys[0])
+		keys = rawbson.ArrayValues(keys[0])
 	}
 	if len(keys) != 1 {
 		return w, false
@@ -158,7 +158,7 @@ func parseWaiter(doc bson.Raw, entry bson.RawValue, isOtherIndex bool) (w waiter
 	count, _ := rawbson.WholeNumber(rawbson.Field(entry, "count"))
 	w = waiter{runID: rawbson.String(doc.Lookup("_id")), priority: int(priority), key: key, ticketCount: int(count)}
 	w.runVersion, _ = rawbson.WholeNumber(doc.Lookup("version"))
-	for _, v := range arrayValues(rawbson.Field(entry, "waiting")) {
+	for _, v := range rawbson.ArrayValues(rawbson.Field(entry, "waiting")) {
 		id, isText := v.StringValueOK()
 		if !isText {
 			return w, false
@@ -166,13 +166,6 @@ func parseWaiter(doc bson.Raw, entry bson.RawValue, isOtherIndex bool) (w waiter
 		w.ticketIDs = append(w.ticketIDs, id)
 	}
 	return w, hasPriority && hasKey && len(w.ticketIDs) > 0 && w.ticketIDs[0] == first
-}
-
-func arrayValues(v bson.RawValue) (values []bson.RawValue) {
-	if array, ok := v.ArrayOK(); ok {
-		values, _ = array.Values()
-	}
-	return values
 }
 
 // waiterPage holds the first waiters that match a filter, in the order of compareWaiters.

@@ -74,6 +74,13 @@ func String(v bson.RawValue) string {
 	return s
 }
 
+// ArrayValues returns the elements of an array, or none for any other value.
+func ArrayValues(v bson.RawValue) []bson.RawValue {
+	array, _ := v.ArrayOK()
+	values, _ := array.Values()
+	return values
+}
+
 // OptionalString returns a string value, or "" for a missing value. It returns false for any other type.
 func OptionalString(v bson.RawValue) (string, bool) {
 	if IsMissing(v) {

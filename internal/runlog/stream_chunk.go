@@ -99,9 +99,7 @@ func parseChunk(log logID, doc bson.Raw) (*chunk, error) {
 	c.nonce, _ = doc.Lookup("nonce").ObjectIDOK()
 	c.generation, _ = doc.Lookup("generation").ObjectIDOK()
 	c.reruns, _ = rawbson.WholeNumber(doc.Lookup("reruns"))
-	items, _ := doc.Lookup("items").ArrayOK()
-	values, _ := items.Values()
-	for _, value := range values {
+	for _, value := range rawbson.ArrayValues(doc.Lookup("items")) {
 		item := Item{Step: rawbson.String(rawbson.Field(value, "step"))}
 		item.Attempt, _ = rawbson.WholeNumber(rawbson.Field(value, "attempt"))
 		item.Discard, _ = rawbson.Field(value, "discard").BooleanOK()
