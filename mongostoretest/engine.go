@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Engine tells [TestEngine] how to drive one workflow of the workflow engine under test. If Start or Signal
@@ -163,10 +164,8 @@ func (w engineWorker) deliverWithRetry(ctx context.Context, event int) error {
 		if last == nil || !errors.Is(err, context.DeadlineExceeded) {
 			last = err
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.For(ctx, pause) {
 			return last
-		case <-time.After(pause):
 		}
 	}
 }

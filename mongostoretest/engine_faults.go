@@ -71,12 +71,7 @@ func (s *faultScenario) tryKillWorkerAfterNthWrite(n, event int) bool {
 	case <-died: // do not wait for the killed worker to return: it may keep retrying to learn the outcome of its write
 	}
 	w.faultProxy.disconnectAll() // block any later write by this worker
-	select {
-	case <-died:
-		return true
-	default:
-		return false
-	}
+	return isClosed(died)
 }
 
 // dropReplyToEachWrite runs the workflow repeatedly. In trial n, the server's reply to the n-th write of each

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Handlers claim deliveries when a publisher signals new work, when the next known delivery becomes due, and
@@ -56,12 +57,7 @@ func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) bool {
 
 // schedulePoll requests a poll at the given Unix time in seconds, or in one minute if that is sooner.
 func (b *Bus) schedulePoll(due float64) {
-	requestPoll := func() {
-		select {
-		case b.pollRequests <- struct{}{}:
-		default:
-		}
-	}
+	requestPoll := func() { wait.TrySend(b.pollRequests, struct{}{}) }
 	if ahead := due - unixSeconds(b.store.now()); ahead > 0 {
 		time.AfterFunc(time.Duration(min(ahead, maxNotificationLeadTime.Seconds())*float64(time.Second)), requestPoll)
 		return

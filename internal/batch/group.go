@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 const maxBatchSize = 100
@@ -98,12 +99,7 @@ type call[Request, Value any] struct {
 	reply[Value]
 }
 
-func (c *call[Request, Value]) release(cause error) {
-	select {
-	case c.released <- cause:
-	default:
-	}
-}
+func (c *call[Request, Value]) release(cause error) { wait.TrySend(c.released, cause) }
 
 // New returns a Group that sends through sender, with defaults applied to cfg.
 func New[Request, Value any](sender Sender[Request, Value], cfg Config) *Group[Request, Value] {
