@@ -140,7 +140,9 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 	if err != nil {
 		return err
 	}
-	return act(ctx, a, args)
+	err = act(ctx, a, args)
+	a.noteQueuesWithResults(ctx, act, err)
+	return err
 }
 
 // unknownCommandError does not quote name, which may be a connection string.
@@ -204,6 +206,8 @@ var extraArgsHints = map[string]string{
 	"dead":  "to inspect one execution, use `mongostore show ID`",
 	"purge": "quote the age or write it as one word, such as -older 90d",
 
+	"rewind":     "quote the checkpoint's name, such as 'step tax'",
+	"resolve":    "quote the call's name, such as 'step tax', and the JSON",
 	"limits":     "to change a limit, use `mongostore limits set` or `mongostore limits repair`",
 	"limits set": "to select a key, use -key KEY",
 	"schedules":  "to continue a stopped schedule, use `mongostore schedules restart NAME`",

@@ -47,9 +47,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 				return store.moveToDeadLetters(ctx, e, admin.ManualCause(*cause, e.Error))
 			})
 		}
-		return set.applyAs(ctx, plannedChange{
-			commandName: "bury", singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered",
-		})
+		return set.apply(ctx, plannedChange{singularNoun: "entry", pluralNoun: "entries", effectDescription: "be dead-lettered"})
 	}
 }
 

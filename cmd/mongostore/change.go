@@ -1,22 +1,25 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // plannedChange is a change that the user requested with a subcommand such as requeue or purge. The change
 // is always previewed, but is performed only if -yes is set.
 type plannedChange struct {
-	commandName              string // name of the subcommand, such as "requeue"
 	affectedCount            int64
-	singularNoun, pluralNoun string    // noun for the affected items, such as "entry" and "entries"
-	effectDescription        string    // completes the sentence "3 entries will ...", such as "be deleted"
-	successHint              string    // printed after at least one item was changed
-	cutoff                   time.Time // for purge: only items that finished before this time are affected
-	oldQuota, newQuota       *quotaRow // for limits set
+	singularNoun, pluralNoun string            // noun for the affected items, such as "entry" and "entries"; by default itemNouns
+	effectDescription        string            // completes the sentence "3 entries will ...", such as "be deleted"
+	successHint              string            // printed after at least one item was changed
+	cutoff                   time.Time         // for purge: only items that finished before this time are affected
+	oldQuota, newQuota       *quotaRow         // for limits set
+	preview                  *runquery.Preview // for rewind and resolve
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
 }
@@ -27,15 +30,20 @@ type changeResult struct {
 	Found  int64  `json:"found"`
 	Done   int64  `json:"done"`
 
-	Cutoff time.Time `json:"cutoff,omitzero"`
-	Old    *quotaRow `json:"old,omitempty"`
-	New    *quotaRow `json:"new,omitempty"`
+	Cutoff  time.Time         `json:"cutoff,omitzero"`
+	Old     *quotaRow         `json:"old,omitempty"`
+	New     *quotaRow         `json:"new,omitempty"`
+	Preview *runquery.Preview `json:"preview,omitempty"`
 }
 
 // applyChange describes the change to the user, performs it if -yes is set, and prints the result.
 func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
+	name := a.line.cmd.name
+	if c.singularNoun == "" {
+		c.singularNoun, c.pluralNoun = a.itemNouns()
+	}
 	if c.affectedCount == 0 {
-		a.logf("nothing to %s", c.commandName[strings.LastIndex(c.commandName, " ")+1:])
+		a.logf("nothing to %s", name[strings.LastIndex(name, " ")+1:])
 	} else {
 		will := "would"
 		if a.changesConfirmed {
@@ -43,9 +51,9 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		}
 		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectDescription)
 	}
-	out := changeResult{Action: c.commandName, Found: c.affectedCount, Cutoff: c.cutoff, Old: c.oldQuota, New: c.newQuota}
+	out := changeResult{Action: name, Found: c.affectedCount, Cutoff: c.cutoff, Old: c.oldQuota, New: c.newQuota, Preview: c.preview}
 	if a.changesConfirmed && c.affectedCount > 0 {
-		end := a.showProgress(c.pluralNoun+" done", c.doneCount)
+		end := a.showProgress(c.pluralNoun+" done", cmp.Or(c.doneCount, new(atomic.Int64)))
 		out.Done, err = c.perform(ctx)
 		end()
 	}
@@ -54,7 +62,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 			return printErr
 		}
 	} else if a.changesConfirmed {
-		a.printf("%s: %d of %s\n", c.commandName, out.Done, pluralize(out.Found, c.singularNoun, c.pluralNoun))
+		a.printf("%s: %d of %s\n", name, out.Done, pluralize(out.Found, c.singularNoun, c.pluralNoun))
 		if out.Done > 0 {
 			a.printf("%s", c.successHint)
 		}

@@ -60,14 +60,8 @@ func (s *changeSet) flushRefusal() {
 	s.refusal = nil
 }
 
-// apply previews and performs the changes as applyChange does. effect is plannedChange.effectDescription.
-func (s *changeSet) apply(ctx context.Context, commandName, effect string) error {
-	singular, plural := s.app.itemNouns()
-	return s.applyAs(ctx, plannedChange{commandName: commandName, effectDescription: effect, singularNoun: singular, pluralNoun: plural})
-}
-
-// applyAs is apply with the wording of c.
-func (s *changeSet) applyAs(ctx context.Context, c plannedChange) error {
+// apply previews and performs the changes as applyChange does.
+func (s *changeSet) apply(ctx context.Context, c plannedChange) error {
 	if len(s.changes) == 0 && s.refusal != nil {
 		return s.refusal
 	}
@@ -96,15 +90,15 @@ type executionPlanner func(x *executionBackend, in *mongostore.Inspection) (item
 
 // changeExecutions plans a change for each execution that ids name, directly or by one of its entries, and then
 // applies them. An unknown execution stops the command before anything is changed.
-func (a *app) changeExecutions(ctx context.Context, ids []string, commandName, effect string, plan executionPlanner) error {
+func (a *app) changeExecutions(ctx context.Context, ids []string, effect string, plan executionPlanner) error {
 	x, err := a.openExecutions(ctx)
 	if err != nil {
 		return err
 	}
-	return x.changeEach(ctx, ids, commandName, effect, plan)
+	return x.changeEach(ctx, ids, effect, plan)
 }
 
-func (x *executionBackend) changeEach(ctx context.Context, ids []string, commandName, effect string, plan executionPlanner) error {
+func (x *executionBackend) changeEach(ctx context.Context, ids []string, effect string, plan executionPlanner) error {
 	a := x.app
 	set, seen := &changeSet{app: a}, map[string]bool{}
 	for _, id := range uniqueIDs(ids) {
@@ -123,7 +117,7 @@ func (x *executionBackend) changeEach(ctx context.Context, ids []string, command
 			return err
 		}
 	}
-	return set.apply(ctx, commandName, effect)
+	return set.apply(ctx, plannedChange{effectDescription: effect})
 }
 
 func hasEntry(in *mongostore.Inspection, id string) bool {
@@ -138,7 +132,7 @@ func deadEntries(in *mongostore.Inspection) (all []pendingOrDeadEntry) {
 }
 
 // changeDeliveries is changeExecutions for outbox deliveries.
-func (a *app) changeDeliveries(ctx context.Context, ids []string, commandName, effect string, plan func(*outboxBackend, pendingOrDeadEntry) (itemChange, error)) error {
+func (a *app) changeDeliveries(ctx context.Context, ids []string, effect string, plan func(*outboxBackend, pendingOrDeadEntry) (itemChange, error)) error {
 	d, err := a.openOutbox(ctx)
 	if err != nil {
 		return err
@@ -153,7 +147,7 @@ func (a *app) changeDeliveries(ctx context.Context, ids []string, commandName, e
 			return err
 		}
 	}
-	return set.apply(ctx, commandName, effect)
+	return set.apply(ctx, plannedChange{effectDescription: effect})
 }
 
 // changeByID adapts a method such as Store.Pause. The change returns ifUnchanged if the method reports false.

@@ -14,11 +14,14 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // runChange is a change of workflow runs.
 type runChange struct {
-	commandName, effectDescription string // as in plannedChange
+	effectDescription, successHint string // these and preview are as in plannedChange
+	preview                        *runquery.Preview
+	createsRun                     bool // for an unused ID, check gets an empty inspection
 	// check returns a skipError if the run needs no change or would reject it. A preview thus fails as the change would.
 	check   func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error
 	perform func(ctx context.Context, e *flow.Engine, id string) error
@@ -44,12 +47,15 @@ func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	if x.schedulesToStop > 0 { // with many runs, the messages about each have scrolled away
 		c.effectDescription += "; this stops " + pluralize(x.schedulesToStop, "schedule", "schedules")
 	}
-	return set.apply(ctx, c.commandName, c.effectDescription)
+	return set.apply(ctx, plannedChange{effectDescription: c.effectDescription, successHint: c.successHint, preview: c.preview})
 }
 
 func (x *executionBackend) planRunChange(ctx context.Context, id string, c runChange) (itemChange, error) {
 	a := x.app
 	run, err := x.Inspect(ctx, id)
+	if c.createsRun && errors.Is(err, mongostore.ErrNotFound) {
+		run, err = &mongostore.Inspection{}, nil
+	}
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
 		return nil, a.executionNotFoundError(ctx, id)
@@ -99,11 +105,9 @@ func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	return func(ctx context.Context, a *app, args []string) error {
-		ids, name, payload := args[:1], args[1], json.RawMessage("null")
-		if len(args) > 2 {
-			payload = json.RawMessage(args[2])
-		}
-		err := validateSignal(name, *key, payload)
+		ids, name := args[:1], args[1]
+		payload, err := parseOptionalJSON(args[2:])
+		err = cmp.Or(validateName("NAME", name), validateText("-key", *key), err)
 		if err == nil && slices.Contains(a.line.stdinIndex, 0) {
 			ids, err = a.readStdinIDs(ctx)
 		}
@@ -116,7 +120,7 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 
 func (a *app) signalChange(name, key string, payload json.RawMessage) runChange {
 	return runChange{
-		commandName: "signal", effectDescription: "get the signal " + shellQuoteID(name),
+		effectDescription: "get the signal " + shellQuoteID(name),
 		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 			if id := run.Summary.ID; key != "" {
 				switch isRepeat, err := x.IsProcessed(ctx, id, key); {
@@ -158,33 +162,40 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 // maxTextBytes is package flow's limit for a name, a key or a reason.
 const maxTextBytes = 1024
 
-func isValidText(text string) bool {
-	return len(text) <= maxTextBytes && mongox.TextProblem(text) == ""
-}
-
-// validateSignal rejects the arguments that Engine.Signal would reject, so that a preview rejects them too.
-func validateSignal(name, key string, payload []byte) error {
-	switch {
-	case name == "" || !isValidText(name):
-		return usageErrorf("NAME must be 1 to %d bytes of UTF-8", maxTextBytes)
-	case !isValidText(key):
-		return usageErrorf("-key must be at most %d bytes of UTF-8", maxTextBytes)
-	case !json.Valid(payload) || !utf8.Valid(payload):
-		return usageErrorf(`JSON must be one JSON value in UTF-8, such as '{"approved":true}' or '"text"'`)
+// validateText rejects a text that package flow would reject, so that a preview rejects it too.
+func validateText(argument, text string) error {
+	if len(text) > maxTextBytes || mongox.TextProblem(text) != "" {
+		return usageErrorf("%s must be at most %d bytes of UTF-8", argument, maxTextBytes)
 	}
 	return nil
+}
+
+func validateName(argument, name string) error {
+	if name == "" || validateText(argument, name) != nil {
+		return usageErrorf("%s must be 1 to %d bytes of UTF-8", argument, maxTextBytes)
+	}
+	return nil
+}
+
+// parseOptionalJSON returns the first argument, or null if there is none.
+func parseOptionalJSON(args []string) (json.RawMessage, error) {
+	value := json.RawMessage(append(args, "null")[0])
+	if !json.Valid(value) || !utf8.Valid(value) {
+		return nil, usageErrorf(`JSON must be one JSON value in UTF-8, such as '{"approved":true}' or '"text"'`)
+	}
+	return value, nil
 }
 
 func cancelCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "", "record `TEXT` as the reason, unless already cancelled")
 	return func(ctx context.Context, a *app, args []string) error {
-		if !isValidText(*reason) {
-			return usageErrorf("-reason must be at most %d bytes of UTF-8", maxTextBytes)
+		if err := validateText("-reason", *reason); err != nil {
+			return err
 		}
 		var hasQueued, hasDelayed, hasBegun bool
 		repeats := map[string]error{} // the skipError of each run that is already cancelled
 		return a.changeRuns(ctx, args, runChange{
-			commandName: "cancel", describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
+			describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 				var stored runformat.State
 				_ = json.Unmarshal(run.Data, &stored) // the engine reports damage
@@ -262,7 +273,7 @@ func terminateCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "terminated by hand", "record `TEXT` as the run's error")
 	return func(ctx context.Context, a *app, args []string) error {
 		return a.changeRuns(ctx, args, runChange{
-			commandName: "terminate", effectDescription: "fail at once, without undoing any effects", check: checkStoppable,
+			effectDescription: "fail at once, without undoing any effects", check: checkStoppable,
 			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Terminate(ctx, id, *reason) },
 		})
 	}

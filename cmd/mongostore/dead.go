@@ -40,14 +40,14 @@ func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 }
 
 func requeueCommand(flags *flag.FlagSet) commandFunc {
-	selection := addDeadLetterSelection(flags, "requeue")
+	selection := addDeadLetterSelection(flags)
 	return func(ctx context.Context, a *app, ids []string) error {
 		store, found, err := selection.find(ctx, a, ids)
 		if err != nil {
 			return err
 		}
 		sortInDeliveryOrder(found.letters) // workers deliver one batch before the next is requeued
-		c := a.changeDeadLetters("requeue", found.letters, store.requeue, "not requeued (malformed, or changed by another process; `mongostore "+a.withStore("discard")+"` removes malformed ones)")
+		c := a.changeDeadLetters(found.letters, store.requeue, "not requeued (malformed, or changed by another process; `mongostore "+a.withStore("discard")+"` removes malformed ones)")
 		c.effectDescription = "be requeued, with the attempt count reset"
 		c.successHint = "Run `mongostore " + a.withStore("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
 		return a.applyChange(ctx, c)
@@ -56,15 +56,14 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 
 // deadLetterSelection holds the flags with which requeue and discard select dead letters.
 type deadLetterSelection struct {
-	commandName string
-	filter      deadLetterFilter
-	all         bool
+	filter deadLetterFilter
+	all    bool
 }
 
-func addDeadLetterSelection(flags *flag.FlagSet, commandName string) *deadLetterSelection {
-	s := &deadLetterSelection{commandName: commandName}
+func addDeadLetterSelection(flags *flag.FlagSet) *deadLetterSelection {
+	s := &deadLetterSelection{}
 	s.filter.addFlags(flags)
-	flags.BoolVar(&s.all, "all", false, commandName+" all dead letters")
+	flags.BoolVar(&s.all, "all", false, flags.Name()+" all dead letters")
 	return s
 }
 
@@ -83,7 +82,7 @@ func (s *selectedDeadLetters) add(e pendingOrDeadEntry) {
 // select. It fails if there is none.
 func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (backend, *selectedDeadLetters, error) {
 	if (len(ids) > 0) == (s.filter != deadLetterFilter{} || s.all) {
-		return nil, nil, usageErrorf("%s requires exactly one of: entry IDs, or a selection such as -cause TEXT or -all; run `mongostore %s` to list dead letters", s.commandName, a.withStore("dead"))
+		return nil, nil, usageErrorf("%s requires exactly one of: entry IDs, or a selection such as -cause TEXT or -all; run `mongostore %s` to list dead letters", a.line.cmd.name, a.withStore("dead"))
 	}
 	store, err := a.openBackend(ctx)
 	if err != nil {
@@ -118,10 +117,10 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 
 // changeDeadLetters plans to pass the letters to change, 100 at a time. ifSkipped completes the sentence
 // "3 dead letters were ...".
-func (a *app) changeDeadLetters(commandName string, letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string) plannedChange {
+func (a *app) changeDeadLetters(letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string) plannedChange {
 	var done atomic.Int64
 	return plannedChange{
-		commandName: commandName, affectedCount: int64(len(letters)), singularNoun: "dead letter", pluralNoun: "dead letters", doneCount: &done,
+		affectedCount: int64(len(letters)), singularNoun: "dead letter", pluralNoun: "dead letters", doneCount: &done,
 		perform: func(ctx context.Context) (int64, error) {
 			for batch := range slices.Chunk(letters, 100) {
 				n, err := change(ctx, batch)

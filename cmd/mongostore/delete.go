@@ -17,7 +17,7 @@ func deleteCommand(*flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			return usageErrorf("delete cannot be used with -outbox, because a deleted event could be published again; use `mongostore bury -outbox`, then `mongostore discard -outbox`")
 		}
-		return a.changeExecutions(ctx, ids, "delete", "be deleted permanently", rejectEntryIDs(ids, (*executionBackend).planDelete))
+		return a.changeExecutions(ctx, ids, "be deleted permanently", rejectEntryIDs(ids, (*executionBackend).planDelete))
 	}
 }
 

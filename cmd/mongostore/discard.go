@@ -12,7 +12,7 @@ import (
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {
-	selection := addDeadLetterSelection(flags, "discard")
+	selection := addDeadLetterSelection(flags)
 	return func(ctx context.Context, a *app, ids []string) error {
 		store, found, err := selection.find(ctx, a, ids)
 		if err != nil {
@@ -28,7 +28,7 @@ func discardCommand(flags *flag.FlagSet) commandFunc {
 			causes = append(causes, fmt.Sprintf("%s (%d)", shellword.Quote(truncate(c.Cause, 200)), c.Count))
 		}
 		a.logf("selected, by cause: %s", joinFirst(causes))
-		c := a.changeDeadLetters("discard", found.letters, store.discard, "not discarded (no longer dead-lettered)")
+		c := a.changeDeadLetters(found.letters, store.discard, "not discarded (no longer dead-lettered)")
 		c.effectDescription = "be discarded permanently, and never delivered"
 		return a.applyChange(ctx, c)
 	}

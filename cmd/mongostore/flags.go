@@ -23,6 +23,7 @@ type commandLine struct {
 	args         []string
 	stdinIndex   []int             // the positions in args of each "-" before "--"
 	given        map[string]string // the last value of each flag
+	queryFlags   string            // the flags that a suggestion for another store repeats, quoted and each after a space
 	hasSeparator bool              // "--" precedes some of args
 
 	// suspicion is a likely typing error in input that is nevertheless valid. It is reported only if the
@@ -35,6 +36,16 @@ var globalFlagNames = flagNames((&app{}).globalFlagSet(""))
 func flagNames(flags *flag.FlagSet) (names []string) {
 	flags.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
 	return names
+}
+
+// addRepeatableFlag defines a flag that collects its values.
+func addRepeatableFlag(flags *flag.FlagSet, name, usage string) *[]string {
+	var values []string
+	flags.Func(name, usage+"; repeatable", func(value string) error {
+		values = append(values, value)
+		return nil
+	})
+	return &values
 }
 
 func isBoolFlag(f *flag.Flag) bool {
@@ -134,6 +145,12 @@ func (c *commandLine) set(f *flag.Flag, value string) error {
 		return usageErrorf("-%s was given twice with different values, but takes only one", f.Name)
 	}
 	c.given[f.Name] = value
+	if f.Name == "json" || !slices.Contains(globalFlagNames, f.Name) {
+		c.queryFlags += " -" + f.Name
+		if !isBoolFlag(f) || value != "true" {
+			c.queryFlags += "=" + shellQuoteID(value)
+		}
+	}
 	var err error
 	if isSingleValued {
 		value, err = normalizeValue(getter.Get(), value)

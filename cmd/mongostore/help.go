@@ -85,6 +85,11 @@ var subcommandHelpDetails = map[string]string{
   A wait passes over a payload that does not fit its type; see show.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,
+	"start":  "  JSON is the input, by default null. Put -- before a negative number.\n",
+	"rewind": "  Nothing is undone. Quote a name from show, such as 'step tax'.\n",
+	"resolve": `  JSON is the result, by default the zero value. A negative number needs --:
+    mongostore resolve -yes sub/7 'step tax' -- -190
+`,
 	"stream": `  Each line has an item's position, its step and its value as JSON. A discard
   voids the items of a step's earlier attempt. Values that need a custom codec
   are omitted. -follow also waits while the server is unavailable.

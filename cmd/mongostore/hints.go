@@ -41,17 +41,22 @@ func (a *app) givenFlags(names ...string) (flags string) {
 	return flags
 }
 
-// commandFor returns the command line that applies a subcommand to an ID in the selected store.
-func (a *app) commandFor(subcommand, id string) string {
-	separator := " "
-	if shellword.NeedsSeparator(id) || isBoolWord(id) {
-		separator = " -- "
+// commandFor returns the command line that applies a subcommand to the selected store, with at most one ID.
+func (a *app) commandFor(subcommand string, ids ...string) string {
+	line := "mongostore " + a.withStore(subcommand)
+	for _, id := range ids {
+		if shellword.NeedsSeparator(id) || isBoolWord(id) {
+			line += " --"
+		}
+		line += " " + shellQuoteID(id)
 	}
-	return "mongostore " + a.withStore(subcommand) + separator + shellQuoteID(id)
+	return line
 }
 
 // suggest returns commandFor in backquotes, for use in a sentence.
-func (a *app) suggest(subcommand, id string) string { return "`" + a.commandFor(subcommand, id) + "`" }
+func (a *app) suggest(subcommand string, ids ...string) string {
+	return "`" + a.commandFor(subcommand, ids...) + "`"
+}
 
 // itemNouns returns the singular and the plural of what the selected store holds.
 func (a *app) itemNouns() (singular, plural string) {

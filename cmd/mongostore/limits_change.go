@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/limits"
@@ -138,7 +137,7 @@ func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report, key string, override *limits.Quota) error {
 	_, wasOverridden := r.Overrides[key]
 	before, after := r.QuotaInEffect(key), r.DeclaredQuota(key)
-	c := plannedChange{commandName: "limits set", singularNoun: "quota", pluralNoun: "quotas", doneCount: new(atomic.Int64)}
+	c := plannedChange{singularNoun: "quota", pluralNoun: "quotas"}
 	c.effectDescription = "revert to the declared value"
 	if override != nil {
 		after, c.effectDescription = *override, "be overridden until -reset, also after a deploy"
@@ -206,7 +205,7 @@ func repairLimitCommand(*flag.FlagSet) commandFunc {
 			a.logf("%s", a.damagedLimitError(r).problem)
 		}
 		return a.applyChange(ctx, plannedChange{
-			commandName: "limits repair", affectedCount: 1, singularNoun: "limit", pluralNoun: "limits", doneCount: new(atomic.Int64),
+			affectedCount: 1, singularNoun: "limit", pluralNoun: "limits",
 			effectDescription: "be checked against all runs, and repaired if damaged",
 			perform:           func(ctx context.Context) (int64, error) { return a.repairLimit(ctx, set, r.Name) },
 		})

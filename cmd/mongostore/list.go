@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"flag"
+	"slices"
 	"strings"
 )
 
@@ -37,12 +38,7 @@ var (
 
 func listCommand(flags *flag.FlagSet) commandFunc {
 	f := listFilter{labels: labelFlags{}}
-	flags.Func("status", "only this `STATUS`, or any of a list such as A,B; repeatable", func(value string) error {
-		if value != "" {
-			f.statuses = append(f.statuses, value)
-		}
-		return nil
-	})
+	statuses := addRepeatableFlag(flags, "status", "only this `STATUS`, or any of a list such as A,B")
 	flags.StringVar(&f.definitionID, "definition", "", "only executions of definition `ID`")
 	flags.StringVar(&f.parentID, "parent", "", "only children of execution `ID`")
 	flags.StringVar(&f.idPrefix, "begins", "", "only executions whose ID starts with `TEXT`")
@@ -59,6 +55,7 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		f.statuses = slices.DeleteFunc(slices.Clone(*statuses), func(status string) bool { return status == "" })
 		noun, _ := a.itemNouns()
 		t := a.newTableWriter(store.listColumns())
 		hasLimitWait := false

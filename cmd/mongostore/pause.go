@@ -18,7 +18,7 @@ func pauseCommand(*flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			return usageErrorf("pause cannot be used with -outbox, because deliveries have no pause; to set one aside, use `mongostore bury -outbox`")
 		}
-		return a.changeExecutions(ctx, ids, "pause", "be paused until `mongostore "+a.withQueue("resume")+"`", (*executionBackend).planPause)
+		return a.changeExecutions(ctx, ids, "be paused until `mongostore "+a.withQueue("resume")+"`", (*executionBackend).planPause)
 	}
 }
 
@@ -42,7 +42,7 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 		if err := a.selectQueueIfOnlyRuns(ctx, ids); err != nil {
 			return err
 		}
-		return a.changeExecutions(ctx, ids, "resume", "be resumed", (*executionBackend).planResume)
+		return a.changeExecutions(ctx, ids, "be resumed", (*executionBackend).planResume)
 	}
 }
 
@@ -93,7 +93,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED",
-			"only a run that ended with a failed step can be resumed, unless it had open actions")
+			"only a run that ended with a failed step can be resumed, unless it had open actions; to repeat steps, see `mongostore help rewind`")
 	case !s.FinishedAt.IsZero(): // also if the status is damaged, so that a script does not take the run for resumed
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}

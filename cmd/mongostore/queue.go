@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"io"
 	"regexp"
 	"slices"
 	"strings"
@@ -138,22 +139,42 @@ func (a *app) forQueue(name string) *app {
 	return q
 }
 
-// suggestForQueues returns a command for each queue, for use in a sentence.
+// suggestForQueues returns a command with the current arguments for each queue, for use in a sentence.
 func (a *app) suggestForQueues(subcommand string, queues []string) string {
 	var commands []string
 	for _, queue := range queues {
-		commands = append(commands, "`mongostore "+a.forQueue(queue).withQueue(subcommand)+"`")
+		commands = append(commands, a.forQueue(queue).suggest(subcommand, a.line.args...))
 	}
 	return strings.Join(commands, " and ")
 }
 
 // noteOmittedQueues keeps a report on the execution store from implying that the workflow runs are healthy.
 func (a *app) noteOmittedQueues(ctx context.Context) {
+	a.noteQueuesExcept(ctx, func(string) bool { return false })
+}
+
+func (a *app) noteQueuesExcept(ctx context.Context, isIrrelevant func(queue string) bool) {
 	if a.useFlow || a.useOutbox {
 		return
 	}
-	if queues := a.probeQueues(ctx); len(queues) > 0 {
-		a.logf("workflow runs are not included: see %s", a.suggestForQueues(a.line.cmd.name, queues))
+	if queues := slices.DeleteFunc(a.probeQueues(ctx), isIrrelevant); len(queues) > 0 {
+		a.logf("workflow runs are not included: see %s", a.suggestForQueues(a.line.cmd.name+a.line.queryFlags, queues))
+	}
+}
+
+// noteQueuesWithResults tries list, show or stuck on each queue if it has found nothing, because the user may have forgotten -flow.
+// If the execution store exists, stuck has named all queues already.
+func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err error) {
+	name, isMissing := a.line.cmd.name, err != nil && a.isNotFound(err)
+	if name == "list" && a.foundNothing || isMissing && slices.Contains([]string{"list", "show", "stuck"}, name) {
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		a.noteQueuesExcept(ctx, func(queue string) bool {
+			q, output := a.forQueue(queue), new(strings.Builder)
+			q.stdout, q.stderr = output, io.Discard
+			_ = act(ctx, q, a.line.args)
+			return output.Len() == 0 && ctx.Err() == nil // a queue that is too large to search in time may have results
+		})
 	}
 }
 

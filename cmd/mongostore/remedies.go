@@ -16,9 +16,12 @@ var remedySubcommands = []subcommand{
 	{"purge", "", 0, 0, "delete old finished executions or outbox deliveries", purgeCommand},
 	{"setup", "", 0, 0, "create the collections and indexes of a store, and optionally shard it", setupCommand},
 	{"after-restore", "", 0, 0, "keep a database restored from a backup from reusing entry IDs", afterRestoreCommand},
+	{"start", "WORKFLOW ID [JSON]", 2, 3, "start a workflow run", startCommand},
 	{"signal", "RUN NAME [JSON]", 2, 3, "send a signal to a workflow run", signalCommand},
 	{"cancel", "RUN...", 1, -1, "ask workflow runs to stop, which lets them undo their effects", cancelCommand},
 	{"terminate", "RUN...", 1, -1, "make workflow runs fail at once, without undoing their effects", terminateCommand},
+	{"rewind", "RUN CHECKPOINT", 2, 2, "make a paused run repeat a checkpoint and all later ones", rewindCommand},
+	{"resolve", "RUN CALL [JSON]", 2, 3, "store the outcome of a paused run's pending step or undo", resolveCommand},
 	{"limits set", "NAME", 1, 1, "override the total quota of a limit, or the quota of one key", setLimitCommand},
 	{"limits repair", "NAME", 1, 1, "repair a damaged limit, and restore its holders from the runs", repairLimitCommand},
 	{"schedules restart", "NAME", 1, 1, "continue a schedule that was cancelled or terminated", restartScheduleCommand},
@@ -26,5 +29,6 @@ var remedySubcommands = []subcommand{
 
 // impliesFlow reports whether the subcommand works only on workflow runs, or their limits or schedules.
 func (c *subcommand) impliesFlow() bool {
-	return strings.HasPrefix(c.argsSynopsis, "RUN") || strings.HasPrefix(c.name, "limits") || strings.HasPrefix(c.name, "schedules")
+	return strings.HasPrefix(c.argsSynopsis, "RUN") || c.name == "start" ||
+		strings.HasPrefix(c.name, "limits") || strings.HasPrefix(c.name, "schedules")
 }

@@ -32,7 +32,7 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 		case *all:
 			return x.repairAll(ctx)
 		}
-		return x.changeEach(ctx, ids, "repair", "be checked, and repaired if damaged", (*executionBackend).planRepair)
+		return x.changeEach(ctx, ids, "be checked, and repaired if damaged", (*executionBackend).planRepair)
 	}
 }
 
@@ -121,7 +121,7 @@ func (x *executionBackend) repairAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c := plannedChange{commandName: "repair", affectedCount: n, effectDescription: "be checked, and their derived fields recomputed", doneCount: new(atomic.Int64), perform: store.Adopt}
+	c := plannedChange{affectedCount: n, effectDescription: "be checked, and their derived fields recomputed", perform: store.Adopt}
 	c.singularNoun, c.pluralNoun = a.itemNouns()
 	if err := a.applyChange(ctx, c); err != nil {
 		return err

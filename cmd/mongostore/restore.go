@@ -34,7 +34,7 @@ func afterRestoreCommand(*flag.FlagSet) commandFunc {
 		a.logf("all processes of the application must be stopped from before the restore until this command has succeeded")
 		var done atomic.Int64
 		return a.applyChange(ctx, plannedChange{
-			commandName: "after-restore", affectedCount: int64(len(stores)), singularNoun: "store", pluralNoun: "stores", doneCount: &done,
+			affectedCount: int64(len(stores)), singularNoun: "store", pluralNoun: "stores", doneCount: &done,
 			effectDescription: "skip all sequence numbers issued so far (" + strings.Join(names, ", ") + ")",
 			perform: func(ctx context.Context) (int64, error) {
 				for _, s := range stores {

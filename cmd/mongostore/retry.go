@@ -22,9 +22,9 @@ func retryCommand(flags *flag.FlagSet) commandFunc {
 		case len(ids) == 0:
 			return a.retryByCause(ctx, *cause)
 		case a.useOutbox:
-			return a.changeDeliveries(ctx, ids, "retry", retryEffect, (*outboxBackend).planRetry)
+			return a.changeDeliveries(ctx, ids, retryEffect, (*outboxBackend).planRetry)
 		}
-		return a.changeExecutions(ctx, ids, "retry", retryEffect, (*executionBackend).planRetry)
+		return a.changeExecutions(ctx, ids, retryEffect, (*executionBackend).planRetry)
 	}
 }
 
@@ -78,7 +78,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	if interrupted > 0 {
 		a.logf("skipping %s, whose old handler may still be running; a retry by ID does not wait for it", pluralize(interrupted, "interrupted "+singular, "interrupted "+plural))
 	}
-	return set.apply(ctx, "retry", retryEffect)
+	return set.apply(ctx, plannedChange{effectDescription: retryEffect})
 }
 
 // bulkRetryVerdict is the verdict of -all and -cause. For an entry that is not a run, it only says whether the execution is paused.
@@ -159,9 +159,9 @@ func interruptCommand(*flag.FlagSet) commandFunc {
 	const effect = "be interrupted, and retried when the lease would have expired"
 	return func(ctx context.Context, a *app, ids []string) error {
 		if a.useOutbox {
-			return a.changeDeliveries(ctx, ids, "interrupt", effect, (*outboxBackend).planInterrupt)
+			return a.changeDeliveries(ctx, ids, effect, (*outboxBackend).planInterrupt)
 		}
-		return a.changeExecutions(ctx, ids, "interrupt", effect, (*executionBackend).planInterrupt)
+		return a.changeExecutions(ctx, ids, effect, (*executionBackend).planInterrupt)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runquery"
@@ -129,7 +128,7 @@ func restartScheduleCommand(*flag.FlagSet) commandFunc {
 			return err
 		}
 		c := plannedChange{
-			commandName: "schedules restart", singularNoun: "schedule", pluralNoun: "schedules", doneCount: new(atomic.Int64),
+			singularNoun: "schedule", pluralNoun: "schedules",
 			effectDescription: "be restarted, with runs for the latest missed time and those within CatchUp",
 			perform: func(ctx context.Context) (int64, error) {
 				if err := x.engine.RestartSchedule(ctx, s.Name); err != nil {

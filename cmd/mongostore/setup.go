@@ -6,7 +6,6 @@ import (
 	"flag"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"unicode/utf8"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -95,7 +94,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 			effect += ", with the index for Config.ClaimByDefinition"
 		}
 		return a.applyChange(ctx, plannedChange{
-			commandName: "setup", affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect, doneCount: new(atomic.Int64),
+			affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect,
 			perform: func(ctx context.Context) (int64, error) {
 				for _, coll := range uncapped {
 					if err := coll.Drop(ctx); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/shellword"
 )
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.
@@ -31,6 +32,9 @@ type runDetails struct {
 	UnansweredRequests []requestRow        `json:"unanswered_requests,omitempty"`
 	CancelledAt        time.Time           `json:"cancelled_at,omitzero"`
 	CancelReason       string              `json:"cancel_reason,omitempty"`
+	RewoundAt          time.Time           `json:"rewound_at,omitzero"`
+	RewoundTo          string              `json:"rewound_to,omitempty"`
+	Restarts           int64               `json:"restarts,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -55,13 +59,15 @@ type requestRow struct {
 }
 
 type checkpointRow struct {
-	Name     string          `json:"name"`
-	Kind     string          `json:"kind"`
-	Error    string          `json:"error,omitempty"`
-	Attempts int             `json:"attempts"`
-	At       time.Time       `json:"at"`
-	Seconds  float64         `json:"seconds"`
-	Value    json.RawMessage `json:"value,omitempty"`
+	Name      string          `json:"name"`
+	Kind      string          `json:"kind"`
+	Error     string          `json:"error,omitempty"`
+	Attempts  int             `json:"attempts"`
+	At        time.Time       `json:"at"`
+	Seconds   float64         `json:"seconds"`
+	Value     json.RawMessage `json:"value,omitempty"`
+	Resolved  bool            `json:"resolved,omitempty"`
+	Recovered bool            `json:"recovered,omitempty"`
 }
 
 type pendingCall struct {
@@ -94,6 +100,7 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	}
 	for _, cp := range run.Checkpoints {
 		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
+		row.Resolved, row.Recovered = cp.Resolved, cp.Recovered
 		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
 		d.Checkpoints = append(d.Checkpoints, row)
 	}
@@ -117,6 +124,7 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 		d.UnansweredRequests = append(d.UnansweredRequests, requestRow{q.Name, q.Key})
 	}
 	d.CancelledAt, d.CancelReason = stored.CurrentCancellation().At, stored.CurrentCancellation().Reason
+	d.RewoundAt, d.RewoundTo, d.Restarts = stored.CurrentRewind().At, stored.CurrentRewind().From, stored.Restarts
 	d.Why = d.explainRun(a, &stored)
 	return nil
 }
@@ -209,6 +217,12 @@ func (d *runDetails) print(a *app) {
 	}
 	d.printEffects(a)
 	a.printJSONSection("published state", d.PublishedState)
+	if d.Restarts > 0 {
+		a.printf("\nrestarted %s by ContinueAsNew or Rerun; the earlier steps are not shown\n", pluralize(d.Restarts, "time", "times"))
+	}
+	if d.RewoundTo != "" {
+		a.printf("\nrewound to %s at %s; the dropped steps are not shown\n", shellQuoteID(d.RewoundTo), formatTime(d.RewoundAt))
+	}
 	a.printHeadingIfAny(len(d.Checkpoints), "checkpoints, oldest first")
 	omitted := max(len(d.Checkpoints)-maxRows, 0)
 	if omitted > 0 {
@@ -223,12 +237,17 @@ func (d *runDetails) print(a *app) {
 		} else if ms, err := json.Number(cp.Value).Int64(); err == nil && runformat.ParseCall(cp.Name).Kind == runformat.NowKind {
 			summary, cp.Value = "returned "+formatTime(time.UnixMilli(ms)), nil
 		}
-		a.printCall(formatTime(cp.At)+"  "+cp.Name+"  "+summary, cp.Error+string(cp.Value))
+		if cp.Resolved {
+			summary += ", resolved by an operator"
+		} else if cp.Recovered {
+			a.printf("(recovered from a crash, a lost lease or a database error)\n")
+		}
+		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary, cp.Error+string(cp.Value))
 	}
 	d.printAttempts(a)
 	a.printHeadingIfAny(len(d.PendingCalls), "pending calls")
 	for _, call := range d.PendingCalls {
-		a.printCall(call.Name+"  "+call.summary(a), call.Error)
+		a.printCall(formatCallName(call.Name)+"  "+call.summary(a), call.Error)
 		if limit, ok := d.limitByCall[call.Name]; ok {
 			a.printf("    see %s\n", a.commandForLimit("limits", limit))
 		}
@@ -273,8 +292,16 @@ func (d *runDetails) printAttempts(a *app) {
 	}
 }
 
+// formatCallName quotes a name for the shell, unless the user can see where it ends and put single quotes around it.
+func formatCallName(name string) string {
+	if quoted := shellword.Quote(name); quoted != "'"+strings.Join(strings.Fields(name), " ")+"'" {
+		return quoted
+	}
+	return name
+}
+
 func (a *app) printCall(line, detail string) {
-	a.printf("%s\n", a.fitToTerminalWidth(line, 0))
+	a.printf("%s\n", escapeLine(line)) // not truncated, because rewind and resolve need the whole name
 	if detail != "" {
 		a.printf("    %s\n", a.fitToTerminalWidth(detail, 4))
 	}

@@ -1,0 +1,87 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/shellword"
+)
+
+func rewindCommand(flags *flag.FlagSet) commandFunc {
+	except := addRepeatableFlag(flags, "except", "keep the checkpoint or the pending wait with this `NAME`")
+	return func(ctx context.Context, a *app, args []string) error {
+		return a.repairRun(ctx, runquery.Repair{Run: args[0], Call: args[1], Except: *except}, "be rewound to "+shellQuoteID(args[1]))
+	}
+}
+
+func resolveCommand(flags *flag.FlagSet) commandFunc {
+	failure := flags.String("error", "", "make the step fail with `TEXT`") // checkEmptyFilters rejects an empty value
+	return func(ctx context.Context, a *app, args []string) (err error) {
+		repair, outcome := runquery.Repair{Run: args[0], Call: args[1], Resolves: true}, "succeeded"
+		if *failure != "" {
+			repair.Failure, outcome = errors.New(*failure), "failed"
+		}
+		if len(args) > 2 {
+			if repair.Result, err = parseOptionalJSON(args[2:]); err != nil {
+				return err
+			}
+		}
+		return a.repairRun(ctx, repair, "record that "+shellQuoteID(repair.Call)+" has "+outcome)
+	}
+}
+
+// repairRun previews and performs a repair. Package flow makes all checks, so that the monitor has the same.
+func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect string) error {
+	var preview runquery.Preview
+	var ifRepeat error
+	return a.changeRuns(ctx, []string{repair.Run}, runChange{
+		describeEffect: func() string { return effect }, preview: &preview,
+		successHint: "It stays paused. To continue it, use " + a.suggest("resume", repair.Run) + ".\n",
+		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) (err error) {
+			preview, err = runquery.ControlOf(x.engine).Preview(ctx, repair)
+			a.printPreview(preview, err != nil)
+			switch s := run.Summary; {
+			case err == nil && preview.IsRepeat: // Repair still finishes any cleanup
+				effect, ifRepeat = "need no change", needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
+			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()): // a pause does not help a finished child
+				return skipIfRefused(err, "use "+a.suggest("pause", s.ID))
+			case len(preview.Sections) > 0:
+				return skipIfRefused(err, "to keep a checkpoint, add -except NAME")
+			}
+			return skipIfRefused(err, "")
+		},
+		perform: func(ctx context.Context, e *flow.Engine, _ string) error {
+			return cmp.Or(skipIfRefused(runquery.ControlOf(e).Repair(ctx, repair, preview.Token), ""), ifRepeat)
+		},
+	})
+}
+
+// skipIfRefused turns the refusal of a repair into a skipError that keeps the advice of package flow.
+func skipIfRefused(err error, hint string) error {
+	if errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge) {
+		return cannotChange(strings.TrimPrefix(err.Error(), "flow: "), hint)
+	}
+	return err
+}
+
+func (a *app) printPreview(preview runquery.Preview, isRefused bool) {
+	if !a.jsonOutput {
+		for _, section := range preview.Sections {
+			a.printf("%s:\n", section.Title)
+			for _, call := range section.Calls {
+				a.printf("  %s\n", strings.TrimSpace(shellword.Quote(call.Name)+"  "+escapeLine(strings.Join(call.Marks, ", "))))
+			}
+		}
+	} else if isRefused && len(preview.Sections) > 0 { // without a refusal, applyChange prints the JSON
+		_ = a.printJSON(changeResult{Action: a.line.cmd.name, Preview: &preview})
+	}
+	for _, note := range preview.Notes {
+		a.logf("%s", note)
+	}
+}

@@ -1,0 +1,70 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"strings"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+func startCommand(flags *flag.FlagSet) commandFunc {
+	opts := flow.StartOptions{Labels: labelFlags{}}
+	flags.Var(labelFlags(opts.Labels), "label", "give the run the label `KEY=VALUE`; repeatable")
+	flags.BoolVar(&opts.Rerun, "rerun", false, "replace a finished run with this ID; requires JSON")
+	return func(ctx context.Context, a *app, args []string) error {
+		workflow, id := args[0], args[1]
+		input, err := parseOptionalJSON(args[2:])
+		switch err := cmp.Or(validateName("WORKFLOW", workflow), validateName("ID", id), err); {
+		case err != nil:
+			return err
+		case opts.Rerun && len(args) < 3:
+			return usageErrorf("-rerun requires JSON, because the new run does not get the old input")
+		case strings.HasPrefix(workflow, runformat.SchedulePrefix), strings.HasPrefix(id, runformat.SchedulePrefix):
+			return usageErrorf("WORKFLOW and ID must not name a schedule; see `mongostore help schedules restart`")
+		}
+		return a.changeRuns(ctx, []string{id}, runChange{
+			effectDescription: "be started for the workflow " + shellQuoteID(workflow), createsRun: true,
+			check: func(_ context.Context, x *executionBackend, run *mongostore.Inspection) error {
+				return x.checkStart(run.Summary, workflow, opts)
+			},
+			perform: func(ctx context.Context, e *flow.Engine, id string) error {
+				_, err := flow.Register[json.RawMessage, json.RawMessage](e, workflow, nil).Start(ctx, id, input, opts)
+				if opts.Rerun && errors.Is(err, mongostore.ErrUnknownOutcome) {
+					return &exitError{exitServerError, "the server's reply was lost, so the new run may or may not have been started",
+						"check with " + a.suggest("show", id) + ", because a repeat would replace the new run once that has finished"}
+				}
+				return skipIfRefused(err, "")
+			},
+		})
+	}
+}
+
+// checkStart predicts the effect of Start, which does not report whether it has started a run. old is zero if the ID is unused.
+func (x *executionBackend) checkStart(old mongostore.Summary, workflow string, opts flow.StartOptions) error {
+	a := x.app
+	exists := a.nameItem(old.ID) + " already exists and is " + old.Status + ", so nothing is started"
+	support := hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore(x.Store)
+	switch err := support.ValidateLabels("-label", opts.Labels); {
+	case err != nil:
+		return err
+	case old.ID == "":
+	case old.DefinitionID != workflow:
+		return cannotChange(exists, "it belongs to the workflow "+shellQuoteID(old.DefinitionID))
+	case !opts.Rerun:
+		return needsNoChange(exists, "to replace a finished run, add -rerun")
+	case old.FinishedAt.IsZero(), old.ParentID != "":
+		return cannotChange(exists, "-rerun replaces only a finished run that is not a child")
+	default:
+		a.logf("this replaces the finished %s (%s) with its labels and checkpoints, so every step runs again", a.nameItem(old.ID), old.Status)
+	}
+	a.logf("%s The run takes no ticket of a limit, and has no timeout.", runquery.UncheckedJSONWarning)
+	return nil
+}
