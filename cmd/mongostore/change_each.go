@@ -85,6 +85,11 @@ func (s *changeSet) apply(ctx context.Context, c plannedChange) error {
 	return err
 }
 
+// applyEach applies changes that need no further checks.
+func (a *app) applyEach(ctx context.Context, c plannedChange, changes ...itemChange) error {
+	return (&changeSet{app: a, changes: changes}).apply(ctx, c)
+}
+
 // executionPlanner decides how to change an execution. The change must not retain the inspection, which can be large.
 type executionPlanner func(x *executionBackend, in *mongostore.Inspection) (itemChange, error)
 

@@ -142,6 +142,7 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 	if override != nil {
 		after, c.effectDescription = *override, "be overridden until -reset, also after a deploy"
 	}
+	c.oldQuota, c.newQuota = newQuotaRow(before), newQuotaRow(after)
 	switch name := nameQuota(r.Name, key); {
 	case override == nil && !wasOverridden:
 		a.logf("%s has no override: %s", name, describeQuota(before))
@@ -152,16 +153,10 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 	default:
 		a.logf("%s was: %s", name, describeQuota(before))
 		a.logf("%s becomes: %s", name, describeQuota(after))
-		if c.affectedCount = 1; after.Concurrency < 0 {
+		if after.Concurrency < 0 {
 			a.explainStop(r, key)
 		}
-	}
-	c.oldQuota, c.newQuota = newQuotaRow(before), newQuotaRow(after)
-	c.perform = func(ctx context.Context) (int64, error) {
-		if err := set.SetQuota(ctx, r.Name, key, override, nil); err != nil {
-			return 0, err
-		}
-		return 1, nil
+		return a.applyEach(ctx, c, func(ctx context.Context) error { return set.SetQuota(ctx, r.Name, key, override, nil) })
 	}
 	return a.applyChange(ctx, c)
 }

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
@@ -28,25 +27,19 @@ func afterRestoreCommand(*flag.FlagSet) commandFunc {
 			return err
 		}
 		var names []string
+		var changes []itemChange
 		for _, s := range stores {
 			names = append(names, s.counters)
+			changes = append(changes, func(ctx context.Context) (err error) {
+				if err = s.AfterRestore(ctx); err == nil {
+					a.logf("raised the sequence numbers of events and children in %s.%s", a.dbName, s.counters)
+				}
+				return err
+			})
 		}
 		a.logf("all processes of the application must be stopped from before the restore until this command has succeeded")
-		var done atomic.Int64
-		return a.applyChange(ctx, plannedChange{
-			affectedCount: int64(len(stores)), singularNoun: "store", pluralNoun: "stores", doneCount: &done,
-			effectDescription: "skip all sequence numbers issued so far (" + strings.Join(names, ", ") + ")",
-			perform: func(ctx context.Context) (int64, error) {
-				for _, s := range stores {
-					if err := s.AfterRestore(ctx); err != nil {
-						return done.Load(), err
-					}
-					a.logf("raised the sequence numbers of events and children in %s.%s", a.dbName, s.counters)
-					done.Add(1)
-				}
-				return done.Load(), nil
-			},
-		})
+		effect := "skip all sequence numbers issued so far (" + strings.Join(names, ", ") + ")"
+		return a.applyEach(ctx, plannedChange{singularNoun: "store", pluralNoun: "stores", effectDescription: effect}, changes...)
 	}
 }
 

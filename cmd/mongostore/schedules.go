@@ -130,16 +130,10 @@ func restartScheduleCommand(*flag.FlagSet) commandFunc {
 		c := plannedChange{
 			singularNoun: "schedule", pluralNoun: "schedules",
 			effectDescription: "be restarted, with runs for the latest missed time and those within CatchUp",
-			perform: func(ctx context.Context) (int64, error) {
-				if err := x.engine.RestartSchedule(ctx, s.Name); err != nil {
-					return 0, err
-				}
-				return 1, nil
-			},
 		}
 		switch level, problem, fix := s.diagnose(a); {
 		case s.State == runquery.ScheduleStopped:
-			c.affectedCount = 1
+			return a.applyEach(ctx, c, func(ctx context.Context) error { return x.engine.RestartSchedule(ctx, s.Name) })
 		case level == severityOK:
 			a.logf("schedule %s is not stopped", shellQuoteID(s.Name))
 		default:

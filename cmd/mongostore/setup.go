@@ -93,23 +93,18 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		if opts.claimByDefinition {
 			effect += ", with the index for Config.ClaimByDefinition"
 		}
-		return a.applyChange(ctx, plannedChange{
-			affectedCount: 1, singularNoun: "store", pluralNoun: "stores", effectDescription: effect,
-			perform: func(ctx context.Context) (int64, error) {
-				for _, coll := range uncapped {
-					if err := coll.Drop(ctx); err != nil {
-						return 0, err
-					}
+		c := plannedChange{singularNoun: "store", pluralNoun: "stores", effectDescription: effect}
+		return a.applyEach(ctx, c, func(ctx context.Context) error {
+			for _, coll := range uncapped {
+				if err := coll.Drop(ctx); err != nil {
+					return err
 				}
-				err := perform(admin.KeepStoredSettings(ctx))
-				switch {
-				case errors.Is(err, mongostore.ErrInvalid): // the flags are valid, so the cause is an existing collection
-					return 0, &exitError{exitProblemFound, err.Error(), ""}
-				case err != nil:
-					return 0, err
-				}
-				return 1, nil
-			},
+			}
+			err := perform(admin.KeepStoredSettings(ctx))
+			if errors.Is(err, mongostore.ErrInvalid) { // the flags are valid, so the cause is an existing collection
+				return &exitError{exitProblemFound, err.Error(), ""}
+			}
+			return err
 		})
 	}
 }
