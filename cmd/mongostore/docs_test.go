@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/runquery"
 )
 
 func TestDocsListEveryCommandAndJSONField(t *testing.T) {
@@ -20,9 +22,10 @@ func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 		finding{}, monitorStarted{}, executionRow{}, pendingOrDeadEntry{}, executionDetails{}, eventDetails{}, changeResult{}, errorCauseCount{},
 		itemRow{}, checkpointRow{}, pendingCall{}, rejectedSignal{}, blockedDescendant{}, limitRow{}, declaredQuotas{}, keyRow{}, quotaRow{},
 		scheduleRow{}, attemptRow{}, slotRow{}, runDetails{}, requestRow{},
+		runquery.Preview{}, runquery.Section{}, runquery.PreviewCall{},
 	} {
 		for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
-			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" {
+			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" && name != "-" {
 				require.Contains(t, string(text), "`"+name+"`")
 			}
 		}

@@ -182,3 +182,25 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 		require.Contains(t, x.findings[1].Problem+": "+x.findings[1].Fix, c.want)
 	}
 }
+
+func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
+	t.Parallel()
+	s := newQueueWithRuns(t, "retry", "-a b")
+	requireHints := func(codeOfListings int) {
+		for line, code := range map[string]int{
+			"list -begins '-a ' -status WAITING -status DONE -ids": codeOfListings, "-json stuck -limit 1": codeOfListings,
+			"show -json -- '-a b'": exitNotFound,
+		} {
+			r := s.requireShell(t, line, code)
+			require.Empty(t, r.out)
+			require.Equal(t, s.requireShell(t, "-flow "+line, exitOK).out, s.paste(t, r.err).out)
+		}
+		require.NotContains(t, s.requireRun(t, "list -status DONE", codeOfListings).err, "not included")
+		require.NotContains(t, s.requireRun(t, "show absent", exitNotFound).err, "not included")
+	}
+	requireHints(exitNotFound)
+	store := s.setUpStore(t, mongostore.Config{})
+	requireHints(exitOK)
+	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{})
+	require.Empty(t, s.requireRun(t, "list", exitOK).err)
+}

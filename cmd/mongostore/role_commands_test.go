@@ -36,6 +36,11 @@ func testEveryCommand(t *testing.T, s *roleFixture) {
 			requireRun(line+" -yes", exitOK)
 		}
 	}
+	requireRun("pause -flow waiting -yes", exitOK)
+	for _, name := range []string{"rewind", "resolve"} {
+		user.requireShell(t, name+" waiting 'step charge' -yes", exitOK, "1 of 1 run")
+		covered[name] = true
+	}
 	requireRun("show waiting", exitNotFound, "use -flow")
 	requireRun("after-restore -yes", exitOK, ".counters", ".flow_counters", "may not list")
 	for _, store := range []string{"", "-outbox", "-flow"} {
@@ -91,7 +96,7 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 	require.NoError(t, engine.Terminate(t.Context(), "schedule sync", "by mistake"))
 	return withFlag("-flow", "schedules", "stats", "stats -running", "stuck", "show retry", "stream waiting",
 			"stream -follow fail", "list", "dead"),
-		append([]string{"schedules restart sync"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
+		append([]string{"schedules restart sync", "start order new"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
 			"terminate terminated", "terminate deleted", "delete deleted",
 			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")...)
 }

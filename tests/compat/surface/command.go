@@ -88,7 +88,7 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 // commandWith returns a function like Command that runs only the given lines.
 func commandWith(lines []string) func(context.Context, string, string, *mongo.Database) ([]string, error) {
 	return func(ctx context.Context, program, uri string, db *mongo.Database) ([]string, error) {
-		r := &commandRecorder{program: program, variables: map[string]string{"URI": uri, "DB": db.Name()}}
+		r := &commandRecorder{program: program, variables: map[string]string{"URI": uri, "DB": db.Name(), "SPACE": " "}}
 		err := r.runAll(ctx, lines)
 		return r.sortedFacts(), err
 	}
@@ -161,7 +161,10 @@ func (r *commandRecorder) interruptWhileConnecting(ctx context.Context, silent n
 }
 
 func (r *commandRecorder) run(ctx context.Context, line string) error {
-	args := strings.Fields(os.Expand(line, func(name string) string { return r.variables[name] }))
+	args := strings.Fields(line)
+	for i, arg := range args {
+		args[i] = os.Expand(arg, func(name string) string { return r.variables[name] })
+	}
 	cmd := exec.CommandContext(ctx, r.program, args...)
 	cmd.Env = []string{"MONGOSTORE_URI=" + r.variables["URI"], "MONGOSTORE_DB=" + r.variables["DB"]}
 	stdout, err := cmd.StdoutPipe()

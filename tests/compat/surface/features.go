@@ -27,6 +27,12 @@ var FeatureCommandLines = []string{
 	"cancel -json -yes queued delayed", "delete -json -yes -flow terminated",
 	"list -json -flow -status CANCELLED",
 	"cancel -json -yes -reason duplicate mapping", "show -json -flow mapping",
+	"rewind -json failed step${SPACE}charge", "pause -json -yes -flow failed",
+	"rewind -json failed step${SPACE}charge -except step${SPACE}ship", "rewind -json -yes failed step${SPACE}ship",
+	"resolve -json failed step${SPACE}ship null", "resolve -json -yes failed step${SPACE}ship -error lost", "show -json -flow failed",
+	"start -json talk new", "start -json -yes talk new -label by=hand", "start -json -yes talk streamed",
+	"start -json -yes -rerun talk streamed null", "show -json -flow streamed",
+	"monitor -json -actions -repair-actions -password-file missing",
 }
 
 const (

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func TestStartCreatesOrReplacesARun(t *testing.T) {
+	t.Parallel()
+	s := newQueueWithRuns(t)
+	s.requireShell(t, "start 'schedule sync' r -yes", exitUsage, "schedule")
+	s.requireShell(t, "start order 'schedule sync' -yes", exitUsage, "schedule")
+	s.requireRun(t, "start order r -label =x", exitUsage, "-label")
+	s.requireRun(t, "start order r", exitDryRun, runquery.UncheckedJSONWarning, "no ticket", "no timeout")
+	s.requireRun(t, `start order r "fail" -label a=1 -label b=2 -yes`, exitOK, "start: 1 of 1 run")
+	s.requireRun(t, `start order r "ok" -rerun -yes`, exitProblemFound, "nothing is started", "only a finished run")
+	s.drain(t)
+	s.requireRun(t, `start order r "ok" -yes`, exitOK, "is FAILED, so nothing is started", "start: 0 of 0 runs")
+	s.requireRun(t, "start other r -yes", exitProblemFound, "belongs to the workflow order")
+	s.showRun(t, "FAILED", "a=1", "b=2")
+
+	s.requireRun(t, "pause -flow r -yes", exitOK)
+	s.requireRun(t, `start order r "ok" -rerun -yes`, exitOK, "replaces the finished run r", "is paused", "`mongostore resume -flow r`")
+	s.requireRun(t, "resume r -yes", exitOK, "1 of 1 run")
+	s.drain(t)
+	require.EqualValues(t, 1, s.showRun(t, "WAITING", "restarted 1 time", "earlier steps")["restarts"])
+}
+
+func TestRerunWithAnUnknownOutcomeAdvisesACheck(t *testing.T) {
+	t.Parallel()
+	s := newQueueWithRuns(t, "fail")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	proxy := mongotest.NewProxy(t, mongotest.Standalone(t).Addr(t))
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "update" {
+			cancel()
+			return mongotest.Cut
+		}
+		return mongotest.Pass
+	})
+	s.uri = proxy.URI()
+	r := s.runWithContext(t, ctx, nil, "start", "order", "fail", `"ok"`, "-rerun", "-yes")
+	require.Equal(t, exitServerError, r.code, r.err)
+	require.Contains(t, r.err, "check with `mongostore show -flow fail`")
+}
