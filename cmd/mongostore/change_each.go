@@ -136,8 +136,10 @@ func deadEntries(in *mongostore.Inspection) (all []pendingOrDeadEntry) {
 	return all
 }
 
+type deliveryPlanner func(*outboxBackend, pendingOrDeadEntry) (itemChange, error)
+
 // changeDeliveries is changeExecutions for outbox deliveries.
-func (a *app) changeDeliveries(ctx context.Context, ids []string, effect string, plan func(*outboxBackend, pendingOrDeadEntry) (itemChange, error)) error {
+func (a *app) changeDeliveries(ctx context.Context, ids []string, effect string, plan deliveryPlanner) error {
 	d, err := a.openOutbox(ctx)
 	if err != nil {
 		return err

@@ -47,7 +47,8 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 			return err
 		}
 		sortInDeliveryOrder(found.letters) // workers deliver one batch before the next is requeued
-		c := a.changeDeadLetters(found.letters, store.requeue, "not requeued (malformed, or changed by another process; `mongostore "+a.withStore("discard")+"` removes malformed ones)")
+		c := a.changeDeadLetters(found.letters, store.requeue,
+			"not requeued (malformed, or changed by another process; "+a.suggest("discard")+" removes malformed ones)")
 		c.effectDescription = "be requeued, with the attempt count reset"
 		c.successHint = "Run `mongostore " + a.withStore("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
 		return a.applyChange(ctx, c)
@@ -82,7 +83,8 @@ func (s *selectedDeadLetters) add(e pendingOrDeadEntry) {
 // select. It fails if there is none.
 func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (backend, *selectedDeadLetters, error) {
 	if (len(ids) > 0) == (s.filter != deadLetterFilter{} || s.all) {
-		return nil, nil, usageErrorf("%s requires exactly one of: entry IDs, or a selection such as -cause TEXT or -all; run `mongostore %s` to list dead letters", a.line.cmd.name, a.withStore("dead"))
+		return nil, nil, usageErrorf("%s requires exactly one of: entry IDs, or a selection such as -cause TEXT or -all; "+
+			"run %s to list dead letters", a.line.cmd.name, a.suggest("dead"))
 	}
 	store, err := a.openBackend(ctx)
 	if err != nil {
@@ -117,7 +119,9 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 
 // changeDeadLetters plans to pass the letters to change, 100 at a time. ifSkipped completes the sentence
 // "3 dead letters were ...".
-func (a *app) changeDeadLetters(letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string) plannedChange {
+func (a *app) changeDeadLetters(
+	letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string,
+) plannedChange {
 	var done atomic.Int64
 	return plannedChange{
 		affectedCount: int64(len(letters)), singularNoun: "dead letter", pluralNoun: "dead letters", doneCount: &done,

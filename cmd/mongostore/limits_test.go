@@ -165,6 +165,7 @@ func TestLimitsSetDoesNotCountTheOverrideOfTheTotal(t *testing.T) {
 		r.Overrides[fmt.Sprint(i)] = limits.Quota{}
 	}
 	a := &app{processEnvironment: processEnvironment{stdout: io.Discard, stderr: io.Discard}}
+	a.line.cmd = findSubcommand("limits set")
 	preview := func(key string) error { return a.changeQuota(t.Context(), nil, r, key, &limits.Quota{Concurrency: 1}) }
 	require.ErrorContains(t, preview("new"), "already has 1000 overrides")
 	require.ErrorContains(t, preview(""), "nothing was changed")

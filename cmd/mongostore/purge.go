@@ -48,8 +48,8 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		a.logf("selecting %s older than %s (finished before %s)", plural, spellDuration(age), formatTime(cutoff))
 		a.deleteCounter.collectionName = a.selectedCollection()
 		return a.applyChange(ctx, plannedChange{
-			affectedCount: n, singularNoun: singular, pluralNoun: plural, effectDescription: "be deleted permanently", doneCount: &a.deleteCounter.deletedCount,
-			cutoff: cutoff.UTC(), perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
+			affectedCount: n, singularNoun: singular, pluralNoun: plural, effectDescription: "be deleted permanently", cutoff: cutoff.UTC(),
+			doneCount: &a.deleteCounter.deletedCount, perform: func(ctx context.Context) (int64, error) { return store.purge(ctx, p) },
 		})
 	}
 }
