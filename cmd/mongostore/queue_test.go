@@ -54,8 +54,8 @@ func TestShowPrintsLatestCheckpoints(t *testing.T) {
 	_, err := loop.Start(t.Context(), "r", 22)
 	require.NoError(t, err)
 	s.drain(t)
-	r := s.requireRun(t, "show -flow r", exitOK, "... 2 earlier; use -json to show all\n", `step 2\x1b`, `step 21\x1b`)
-	require.NotContains(t, r.out, `step 1\x1b`)
+	r := s.requireRun(t, "show -flow r", exitOK, "... 2 earlier; use -json to show all\n", `step 2\033`, `step 21\033`)
+	require.NotContains(t, r.out, `step 1\033`)
 	require.Len(t, s.requireRun(t, "show -flow -json r", exitOK).jsonLines(t)[0]["checkpoints"], 22)
 }
 
