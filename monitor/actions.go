@@ -5,6 +5,10 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.
@@ -13,11 +17,13 @@ const maxFormBytes = 4 << 20
 // formAction acts on the rows that a form has selected.
 type formAction struct {
 	checkStoreReady func(*monitor, context.Context) error
-	// perform returns a summary such as "requeued 3", from which the next page builds its notice.
-	perform func(m *monitor, r *pageRequest, selected []string) (done string, err error)
+	perform         performFunc
 	// describe is set only for a permanent action. It returns the confirmation page, and changes nothing.
 	describe func(m *monitor, r *pageRequest, selected []string) (*confirmationPage, error)
 }
+
+// performFunc returns a summary such as "requeued 3", from which the next page builds its notice.
+type performFunc func(m *monitor, r *pageRequest, selected []string) (done string, err error)
 
 // formActions maps the form field "do" to its action. Keep the keys and summaries stable, because a browser
 // may still show a page from an earlier release.
@@ -25,17 +31,17 @@ var formActions = map[string]formAction{
 	"requeue":   {(*monitor).requireExecutionStoreReady, (*monitor).requeueEntries, nil},
 	"give up":   {(*monitor).requireExecutionStoreReady, (*monitor).deadLetterEntries, nil},
 	"discard":   {(*monitor).requireExecutionStoreReady, (*monitor).discardEntries, (*monitor).describeDiscardEntries},
-	"retry":     {(*monitor).requireExecutionStoreReady, (*monitor).retryExecutions, nil},
-	"interrupt": {(*monitor).requireExecutionStoreReady, (*monitor).interruptExecutions, nil},
-	"pause":     {(*monitor).requireExecutionStoreReady, (*monitor).pauseExecutions, nil},
-	"resume":    {(*monitor).requireExecutionStoreReady, (*monitor).resumeExecutions, nil},
+	"retry":     {(*monitor).requireExecutionStoreReady, changeExecutions("retried", (*admin.Executions).RetryNow), nil},
+	"interrupt": {(*monitor).requireExecutionStoreReady, changeExecutions("interrupted", (*admin.Executions).Interrupt), nil},
+	"pause":     {(*monitor).requireExecutionStoreReady, changeExecutions("paused", (*admin.Executions).Pause), nil},
+	"resume":    {(*monitor).requireExecutionStoreReady, changeExecutions("resumed", (*admin.Executions).Resume), nil},
 	"repair":    {(*monitor).requireExecutionStoreReady, (*monitor).repairExecution, (*monitor).describeRepair},
 
-	"requeue deliveries":   {(*monitor).requireOutboxStoreReady, (*monitor).requeueDeliveries, nil},
+	"requeue deliveries":   {(*monitor).requireOutboxStoreReady, changeDeliveries("requeued", (*admin.Deliveries).Requeue), nil},
 	"give up a delivery":   {(*monitor).requireOutboxStoreReady, (*monitor).deadLetterDeliveries, nil},
-	"discard deliveries":   {(*monitor).requireOutboxStoreReady, (*monitor).discardDeliveries, (*monitor).describeDiscardDeliveries},
-	"retry deliveries":     {(*monitor).requireOutboxStoreReady, (*monitor).retryDeliveries, nil},
-	"interrupt deliveries": {(*monitor).requireOutboxStoreReady, (*monitor).interruptDeliveries, nil},
+	"discard deliveries":   {(*monitor).requireOutboxStoreReady, discardDeliveries, (*monitor).describeDiscardDeliveries},
+	"retry deliveries":     {(*monitor).requireOutboxStoreReady, changeDeliveries("retried", (*admin.Deliveries).RetryNow), nil},
+	"interrupt deliveries": {(*monitor).requireOutboxStoreReady, changeDeliveries("interrupted", (*admin.Deliveries).Interrupt), nil},
 
 	"signal run":    {(*monitor).requireRunsReady, (*monitor).signalRun, nil},
 	"cancel run":    {(*monitor).requireRunsReady, (*monitor).cancelRun, nil},
@@ -43,6 +49,8 @@ var formActions = map[string]formAction{
 	"resume runs":   {(*monitor).requireRunsReady, (*monitor).retryRuns, nil},
 	"retry run":     {(*monitor).requireRunsReady, (*monitor).retryRun, nil},
 	"terminate run": {(*monitor).requireRunsReady, (*monitor).terminateRun, (*monitor).describeTerminate},
+	"rewind run":    {(*monitor).requireRunsReady, (*monitor).performRunRepair, (*monitor).describeRunRepair},
+	"resolve step":  {(*monitor).requireRunsReady, (*monitor).performRunRepair, (*monitor).describeRunRepair},
 
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
 
@@ -58,27 +66,42 @@ var controlActions = map[string]bool{
 	"override quota": true, "remove override": true,
 }
 
+// repairActions are the keys of formActions that need Options.RepairActions, and not PermanentActions.
+var repairActions = map[string]bool{"rewind run": true, "resolve step": true}
+
 // permissions says which buttons the pages offer.
-type permissions struct{ Actions, Control, Permanent bool }
+type permissions struct{ Actions, Control, Permanent, Repairs bool }
 
 func (m *monitor) permissions() permissions {
-	return permissions{m.opts.Actions, m.opts.Actions && m.opts.ControlActions, m.opts.Actions && m.opts.PermanentActions}
+	o, on := m.opts, m.opts.Actions
+	return permissions{on, on && o.ControlActions, on && o.PermanentActions, on && o.RepairActions && m.runs != nil}
 }
 
-var (
-	errReadOnly = &pageError{
-		Code: http.StatusForbidden, Title: "Read-only",
-		Text: "Nothing was changed. To allow actions, start “mongostore monitor” with -actions, or set Options.Actions where your application mounts the monitor.",
+// checkAllowed returns an error unless the options allow one of formActions for the selected rows.
+func (m *monitor) checkAllowed(name string, isPermanent bool, selected ...string) error {
+	isSchedule := func(id string) bool { return runformat.IsSchedule(id, id) }
+	switch may := m.permissions(); {
+	case may.Repairs && (repairActions[name] || (name == "pause" || name == "resume") && !slices.ContainsFunc(selected, isSchedule)):
+	case repairActions[name]:
+		return disabledActionsError("Repair", "Start “mongostore monitor” with -repair-actions, or set")
+	case controlActions[name] && !may.Control:
+		return disabledActionsError("Control", "Use the mongostore command, or set")
+	case isPermanent && !may.Permanent:
+		return disabledActionsError("Permanent", "Use the mongostore command, or set")
 	}
-	errControlActionsDisabled = &pageError{
-		Code: http.StatusForbidden, Title: "Control actions are disabled",
-		Text: "Nothing was changed. Use the mongostore command, or set Options.ControlActions where your application mounts the monitor.",
-	}
-	errPermanentActionsDisabled = &pageError{
-		Code: http.StatusForbidden, Title: "Permanent actions are disabled",
-		Text: "Nothing was changed. Use the mongostore command, or set Options.PermanentActions where your application mounts the monitor.",
-	}
-)
+	return nil
+}
+
+var errReadOnly = &pageError{
+	Code: http.StatusForbidden, Title: "Read-only",
+	Text: "Nothing was changed. To allow actions, start “mongostore monitor” with -actions, " +
+		"or set Options.Actions where your application mounts the monitor.",
+}
+
+func disabledActionsError(kind, advice string) *pageError {
+	text := "Nothing was changed. " + advice + " Options." + kind + "Actions where your application mounts the monitor."
+	return &pageError{Code: http.StatusForbidden, Title: kind + " actions are disabled", Text: text}
+}
 
 func invalidFormError(reason string) *pageError {
 	return &pageError{Code: http.StatusBadRequest, Title: "Invalid form", Text: "Nothing was changed. " + reason}
@@ -95,6 +118,8 @@ type confirmationPage struct {
 	Selected              []string
 	Fields                []namedValue // further fields of the request
 	Warning               string       // replaces "This cannot be undone."
+	Repair                *runRepairView
+	Problem               *pageError // why the Repair is refused, or has failed
 
 	Action, BackURL string
 }
@@ -115,33 +140,38 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 		return m.performBulkAction(w, req, bulk)
 	}
 	action, known := formActions[name]
-	switch {
-	case !known || len(selected) == 0:
+	if !known || len(selected) == 0 {
 		return &pageError{Code: http.StatusBadRequest, Title: "Nothing selected", Text: "Go back and select at least one row."}
-	case controlActions[name] && !m.opts.ControlActions:
-		return errControlActionsDisabled
-	case action.describe != nil && !m.opts.PermanentActions:
-		return errPermanentActionsDisabled
+	}
+	if err := m.checkAllowed(name, action.describe != nil, selected...); err != nil {
+		return err
 	}
 	if err := action.checkStoreReady(m, req.ctx); err != nil {
 		return err
 	}
 	req.query.Del("done")
-	if action.describe != nil && req.form.Get("confirmed") != "yes" {
-		data, err := action.describe(m, req, selected)
-		if err != nil {
-			return err
+	var failure *pageError
+	if action.describe == nil || req.form.Get("confirmed") == "yes" {
+		done, err := action.perform(m, req, selected)
+		if err == nil {
+			req.query.Set("done", m.qualifySummary(req, name, done))
+			redirect(w, "?"+req.query.Encode())
+			return nil
 		}
-		data.Action, data.BackURL = name, "?"+req.query.Encode()
-		m.renderPage(w, req, "confirm", loadedPage{title: data.Question, templateData: data})
-		return nil
+		if failure = toPageError(err); !repairActions[name] { // a failed repair gets its form again, with the operator's input
+			return failure
+		}
 	}
-	done, err := action.perform(m, req, selected)
+	data, err := action.describe(m, req, selected)
 	if err != nil {
 		return err
 	}
-	req.query.Set("done", m.qualifySummary(req, name, done))
-	redirect(w, "?"+req.query.Encode())
+	data.Action, data.BackURL = name, "?"+req.query.Encode()
+	page := loadedPage{title: data.Question, templateData: data}
+	if problem := cmp.Or(failure, data.Problem); problem != nil {
+		data.Problem, page.httpStatus = problem.inWordsOf(m), problem.Code
+	}
+	m.renderPage(w, req, "confirm", page)
 	return nil
 }
 

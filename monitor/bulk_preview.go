@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -37,17 +36,12 @@ type bulkPreviewPage struct {
 	WithChildrenURL       string // set if the filter leaves out children
 }
 
-var errBulkActionsDisabled = &pageError{
-	Code: http.StatusForbidden, Title: "Bulk actions are disabled",
-	Text: "Nothing was changed. Set Options.BulkActions where your application mounts the monitor.",
-}
-
 func (m *monitor) requireBulkActions() error {
 	switch {
 	case !m.opts.Actions:
 		return errReadOnly
 	case !m.opts.BulkActions:
-		return errBulkActionsDisabled
+		return disabledActionsError("Bulk", "Set")
 	}
 	return nil
 }

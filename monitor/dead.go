@@ -28,7 +28,7 @@ type bulkButton struct {
 // bulkButtons returns those of the buttons that the options allow.
 func (m *monitor) bulkButtons(buttons ...bulkButton) (allowed []bulkButton) {
 	for _, b := range buttons {
-		if m.opts.Actions && (m.opts.PermanentActions || !b.Permanent) && (m.opts.ControlActions || !controlActions[b.Action]) {
+		if m.opts.Actions && m.checkAllowed(b.Action, b.Permanent) == nil {
 			allowed = append(allowed, b)
 		}
 	}

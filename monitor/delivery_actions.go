@@ -1,31 +1,22 @@
 package monitor
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/outbox"
 )
 
-func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
-	n, err := m.outboxStore.Requeue(r.ctx, selectedIDs(selected)...)
-	return fmt.Sprintf("requeued %d", n), err
+// changeDeliveries returns an action that applies change to the selected deliveries.
+func changeDeliveries(verb string, change func(*admin.Deliveries, context.Context, ...string) (int, error)) performFunc {
+	return func(m *monitor, r *pageRequest, selected []string) (string, error) {
+		n, err := change(m.outboxStore, r.ctx, selectedIDs(selected)...)
+		return fmt.Sprintf("%s %d", verb, n), err
+	}
 }
 
-func (m *monitor) retryDeliveries(r *pageRequest, selected []string) (string, error) {
-	n, err := m.outboxStore.RetryNow(r.ctx, selectedIDs(selected)...)
-	return fmt.Sprintf("retried %d", n), err
-}
-
-func (m *monitor) interruptDeliveries(r *pageRequest, selected []string) (string, error) {
-	n, err := m.outboxStore.Interrupt(r.ctx, selectedIDs(selected)...)
-	return fmt.Sprintf("interrupted %d", n), err
-}
-
-func (m *monitor) discardDeliveries(r *pageRequest, selected []string) (string, error) {
-	n, err := m.outboxStore.Discard(r.ctx, selectedIDs(selected)...)
-	return fmt.Sprintf("discarded %d", n), err
-}
+var discardDeliveries = changeDeliveries("discarded", (*admin.Deliveries).Discard)
 
 func (m *monitor) describeDiscardDeliveries(r *pageRequest, selected []string) (*confirmationPage, error) {
 	var dead []outbox.Delivery

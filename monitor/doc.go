@@ -20,7 +20,7 @@
 //
 // The pages are read-only unless Options.Actions is set, which adds buttons such as requeue. Options.ControlActions
 // adds retry, interrupt, pause and resume, and Options.PermanentActions adds discard, terminate and repair.
-// Options.BulkActions adds cancelling and resuming all runs that match a filter.
+// Options.BulkActions adds cancelling and resuming all runs that match a filter, and Options.RepairActions rewind and resolve.
 // With the first three, operators can also override the quotas of limits.
 // The buttons send POST requests, and [http.CrossOriginProtection] rejects requests from other sites.
 //

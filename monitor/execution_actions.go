@@ -127,8 +127,7 @@ func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (lette
 	for _, e := range entries {
 		executions = append(executions, admin.ExecutionIDOf(e))
 	}
-	slices.Sort(executions)
-	for _, id := range slices.Compact(executions) {
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(executions))) {
 		stored, err := m.executionStore.Inspect(r.ctx, id)
 		if errors.Is(err, mongostore.ErrNotFound) {
 			continue
@@ -147,36 +146,22 @@ func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (lette
 	return letters, nil
 }
 
-func (m *monitor) retryExecutions(r *pageRequest, selected []string) (string, error) {
-	return changeExecutions(r, selected, "retried", m.executionStore.RetryNow)
-}
-
-func (m *monitor) interruptExecutions(r *pageRequest, selected []string) (string, error) {
-	return changeExecutions(r, selected, "interrupted", m.executionStore.Interrupt)
-}
-
-func (m *monitor) pauseExecutions(r *pageRequest, selected []string) (string, error) {
-	return changeExecutions(r, selected, "paused", m.executionStore.Pause)
-}
-
-func (m *monitor) resumeExecutions(r *pageRequest, selected []string) (string, error) {
-	return changeExecutions(r, selected, "resumed", m.executionStore.Resume)
-}
-
-// changeExecutions counts the selected executions that change has changed. An execution that was deleted since
+// changeExecutions returns an action that counts the selected executions that change has changed. An execution that was deleted since
 // the list was shown does not keep the others from being changed.
-func changeExecutions(r *pageRequest, selected []string, verb string, change func(context.Context, string) (bool, error)) (string, error) {
-	count := 0
-	for _, id := range selectedIDs(selected) {
-		changed, err := change(r.ctx, id)
-		if err != nil && (len(selected) == 1 || !errors.Is(err, mongostore.ErrNotFound)) {
-			return "", err
+func changeExecutions(verb string, change func(*admin.Executions, context.Context, string) (bool, error)) performFunc {
+	return func(m *monitor, r *pageRequest, selected []string) (string, error) {
+		count := 0
+		for _, id := range selectedIDs(selected) {
+			changed, err := change(m.executionStore, r.ctx, id)
+			if err != nil && (len(selected) == 1 || !errors.Is(err, mongostore.ErrNotFound)) {
+				return "", err
+			}
+			if changed {
+				count++
+			}
 		}
-		if changed {
-			count++
-		}
+		return fmt.Sprintf("%s %d", verb, count), nil
 	}
-	return fmt.Sprintf("%s %d", verb, count), nil
 }
 
 var errOneExecutionExpected = invalidFormError("The form must name exactly one execution.")

@@ -34,6 +34,9 @@ type Options struct {
 	PermanentActions bool
 	// BulkActions also lets them cancel or resume all runs that match a filter, after a preview. It has no effect without Actions.
 	BulkActions bool
+	// RepairActions also lets them rewind a paused run and resolve its pending steps, after a preview, and so pause and resume runs
+	// other than schedules. A rewind repeats effects; see flow.Engine.Rewind. It has no effect without Actions.
+	RepairActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
 	// statuses, errors, the keys of requests and the reasons of cancellations are not payloads and are always shown.

@@ -18,6 +18,8 @@ var runNotices = map[string]notice{
 	"resumed":        {"The run is due again.", true},
 	"still paused":   {"The run is paused. It retries its failed work when the pause ends.", true},
 	"terminated":     {"The run was terminated.", true},
+	"rewound":        {"The run was rewound, and is still paused. Make any further repair, then press Resume to continue it.", true},
+	"resolved":       {"The step was resolved, and the run is still paused. Make any further repair, then press Resume to continue it.", true},
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
 

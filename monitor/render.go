@@ -8,6 +8,7 @@ import (
 	"encoding/base64"
 	"html/template"
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -20,7 +21,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue,
 	"formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
 	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
-	"groupDigits": groupDigits, "formatPeriod": formatPeriod, "describeDamage": describeDamage,
+	"groupDigits": groupDigits, "formatPeriod": formatPeriod, "describeDamage": describeDamage, "contains": slices.Contains[[]string],
 }).ParseFS(embeddedFiles, "pages/*.html"))
 
 // layoutData is the value passed to every page template. Its Data field is specific to the page, and the

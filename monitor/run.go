@@ -31,9 +31,11 @@ type runPage struct {
 	InProgress          []attemptRow
 	FailedAttempts      []attemptRow // newest first
 	Blocked             *pendingCallRow
-	Start, Deadline     timeView         // of StartOptions.At and Timeout, while they are pending
-	TimedOut            timeView         // the deadline that has cancelled the run
-	Cancelled           timeView         // the time of any other cancellation
+	Start, Deadline     timeView // of StartOptions.At and Timeout, while they are pending
+	TimedOut            timeView // the deadline that has cancelled the run
+	Cancelled           timeView // the time of any other cancellation
+	Rewound             timeView
+	Resolvable          []callName
 	Calls               []pendingCallRow // the first pending calls, failing ones first
 	MoreCalls           int
 	LimitCalls          []pendingCallRow // the first waits for slots, which go on while other branches execute
@@ -95,6 +97,7 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	}
 	p.setOutline(r, d)
 	p.setSlots()
+	p.setResolvable(d)
 	p.setAttempts(r, d)
 	m.setRunValues(p, d)
 	calls, signalsBySelect := p.extractCalls(r, d.Pending)
@@ -120,6 +123,7 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	// An action, such as the end of a pause, can release work that became due long ago.
 	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
 	p.CanResume = runquery.ResumeVerdict(runquery.ConditionOf(p.Inspection)).ChangesRun()
+	p.Rewound = r.newTimeView(p.Stored.CurrentRewind().At)
 	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))

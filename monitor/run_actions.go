@@ -26,9 +26,8 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
 		}
-		if err := validateJSON(payload); err != nil {
-			text := `Nothing was changed. The payload must be one JSON value, such as {"approved": true}, "text" or null.`
-			return "", &pageError{Code: http.StatusBadRequest, Title: "Invalid JSON", Text: text, Detail: err.Error()}
+		if err := validateJSON("payload", payload); err != nil {
+			return "", err
 		}
 		name, err := resolveSignalName(typedName, runformat.Parse(run.Data).AwaitedSignals())
 		if err != nil {
@@ -63,11 +62,15 @@ func signalFieldValue(name string) string {
 	return name
 }
 
-func validateJSON(text string) error {
-	if !utf8.ValidString(text) {
-		return errors.New("invalid UTF-8")
+func validateJSON(field, value string) error {
+	err := json.Unmarshal([]byte(value), new(json.RawMessage))
+	if !utf8.ValidString(value) {
+		err = errors.New("invalid UTF-8")
+	} else if err == nil {
+		return nil
 	}
-	return json.Unmarshal([]byte(text), new(json.RawMessage))
+	text := "Nothing was changed. The " + field + ` must be one JSON value, such as {"approved": true}, "text" or null.`
+	return &pageError{Code: http.StatusBadRequest, Title: "Invalid JSON", Text: text, Detail: err.Error()}
 }
 
 func (r *pageRequest) typedReason() string { return admin.TrimInvisible(r.form.Get("reason")) }

@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"encoding/json"
-	"net/http"
 	"slices"
 	"strconv"
 	"time"
@@ -34,14 +33,20 @@ type stepRow struct {
 	Bar          axisRange
 	Value, Input payloadView
 	Action       flow.ActionInfo // zero, like Input, unless the call is an action
+	RewindTo     string          // the name of the call's checkpoint, if it has one
+
+	IsResolved, IsRecovered, FollowsRewind bool
+	Gap                                    string // the time since the previous call ended, if that is notable
 }
 
 // runCall is a call that has returned, or else one that is pending, has an attempt in progress, or both.
 type runCall struct {
 	period
-	checkpoint *flow.Checkpoint
-	pending    *flow.Pending
-	attempt    *flow.Attempt
+	checkpoint  *flow.Checkpoint
+	pending     *flow.Pending
+	attempt     *flow.Attempt
+	name        string
+	isRecovered bool // its checkpoint, or the one that has begun it, is flow.Checkpoint.Recovered
 }
 
 // isWait reports whether the call has spent most of its time waiting. That is only likely for a child or a step with retries.
@@ -61,31 +66,33 @@ func (c runCall) isWait() bool {
 // callsInStartOrder returns the calls to draw on a run's time axis. It leaves out the call that started a child
 // successfully, and the record of an action, if the child or the action's step has a row of its own.
 func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
-	names := map[string]bool{}
+	names, recovered := map[string]bool{}, map[string]bool{}
 	for i, cp := range d.Checkpoints {
 		// At is in whole milliseconds. A finer Duration could make a step start before its predecessor.
-		calls = append(calls, runCall{period: period{cp.At.Add(-cp.Duration.Truncate(time.Millisecond)), cp.At}, checkpoint: &d.Checkpoints[i]})
-		names[cp.Name] = true
+		start := cp.At.Add(-cp.Duration.Truncate(time.Millisecond))
+		calls = append(calls, runCall{name: cp.Name, period: period{start, cp.At}, checkpoint: &d.Checkpoints[i]})
+		if cp.Recovered {
+			recovered[cp.Name], recovered[callBegunBy(&cp)] = true, true
+		}
 	}
 	untilNow := func(since time.Time) period {
 		since = since.Truncate(time.Millisecond)
 		return period{since, since.Add(max(now.Sub(since), 0))}
 	}
 	for i, call := range d.Pending {
-		calls = append(calls, runCall{period: untilNow(call.Since), pending: &d.Pending[i]})
-		names[call.Name] = true
+		calls = append(calls, runCall{name: call.Name, period: untilNow(call.Since), pending: &d.Pending[i]})
 	}
 	for i, attempt := range d.InProgress {
-		names[attempt.Name] = true
 		if j := slices.IndexFunc(calls, func(c runCall) bool { return c.pending != nil && c.pending.Name == attempt.Name }); j >= 0 {
 			calls[j].attempt = &d.InProgress[i]
 		} else {
-			calls = append(calls, runCall{period: untilNow(attempt.At), attempt: &d.InProgress[i]})
+			calls = append(calls, runCall{name: attempt.Name, period: untilNow(attempt.At), attempt: &d.InProgress[i]})
 		}
 	}
-	calls = slices.DeleteFunc(calls, func(c runCall) bool {
-		return c.checkpoint != nil && names[callBegunBy(c.checkpoint)]
-	})
+	for i, call := range calls {
+		names[call.name], calls[i].isRecovered = true, recovered[call.name]
+	}
+	calls = slices.DeleteFunc(calls, func(c runCall) bool { return c.checkpoint != nil && names[callBegunBy(c.checkpoint)] })
 	slices.SortStableFunc(calls, func(a, b runCall) int { return a.start.Compare(b.start) })
 	return calls
 }
@@ -106,14 +113,14 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	latest := max(len(calls)-rowsPerPage, 0) + 1
 	first, err := strconv.Atoi(cmp.Or(r.query.Get("from"), strconv.Itoa(latest)))
 	if err != nil || first < 1 {
-		return stepChart{}, &pageError{Code: http.StatusBadRequest, Title: "Invalid request", Text: `The parameter "from" must be a positive number.`}
+		return stepChart{}, invalidRequestError(`The parameter "from" must be a positive number.`)
 	}
 	if first > len(calls) { // ContinueAsNew may have removed the calls
 		first = latest
 	}
 	chart := stepChart{First: first, Last: min(first-1+rowsPerPage, len(calls)), Total: len(calls)}
 	chart.setPageLinks(run.ID)
-	calls = calls[chart.First-1 : chart.Last]
+	all, calls := calls, calls[chart.First-1:chart.Last]
 	if len(calls) == 0 {
 		return chart, nil
 	}
@@ -129,13 +136,32 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	if first == 1 && run.Stored.Restarts == 0 && !run.Stored.StartedAt.IsZero() && calls[0].start.Sub(d.StartedAt) >= minWaitBreakLength {
 		chart.Delay = formatRunDuration(d.StartedAt, calls[0].start, r.now)
 	}
-	for _, call := range calls {
+	for i, call := range calls {
 		row := m.newStepRow(run, call)
 		m.setAction(&row, run, d)
+		row.setGap(run, call, all[:first-1+i])
 		row.Start, row.Bar = r.newTimeView(call.start), chart.Axis.bar(call.period)
 		chart.Rows = append(chart.Rows, row)
 	}
 	return chart, nil
+}
+
+// setGap notes the stored causes of a delay before a call. earlier holds the calls that have started before it.
+func (row *stepRow) setGap(run *runPage, call runCall, earlier []runCall) {
+	var since time.Time
+	if run.Stored.Restarts == 0 {
+		since = run.Stored.StartedAt
+	}
+	for _, c := range earlier {
+		if c.end.After(since) && !c.end.After(call.start) {
+			since = c.end
+		}
+	}
+	if gap := call.start.Sub(since); gap >= time.Second && !since.IsZero() {
+		row.Gap = formatDuration(gap)
+	}
+	isAfterRewind := func(c runCall) bool { return !c.start.Before(run.Rewound.shownTime.Truncate(time.Millisecond)) }
+	row.FollowsRewind = run.Rewound.IsSet() && isAfterRewind(call) && !slices.ContainsFunc(earlier, isAfterRewind)
 }
 
 func (c *stepChart) setPageLinks(id string) {
@@ -149,23 +175,27 @@ func (c *stepChart) setPageLinks(id string) {
 }
 
 func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
-	elapsed := formatElapsed(call.end.Sub(call.start))
+	row := stepRow{callName: run.parseCallName(call.name), Duration: formatElapsed(call.end.Sub(call.start)), IsRecovered: call.isRecovered}
+	if row.Type == runformat.ChildKind {
+		row.RewindTo = runformat.ChildStartKind.Call(row.Name)
+	}
 	if a := call.attempt; a != nil {
-		row := stepRow{callName: run.parseCallName(a.Name), Outcome: "in progress", Class: "open good", Duration: elapsed}
+		row.Outcome, row.Class = "in progress", "open good"
 		if a.Number > 1 {
 			row.Outcome, row.Class = "attempt "+strconv.Itoa(a.Number)+" in progress", "open bad"
 		}
 		return row
 	}
 	if p := call.pending; p != nil {
-		row := stepRow{callName: run.parseCallName(p.Name), Outcome: "waiting", Class: "open", Attempts: p.Attempts, Duration: elapsed}
+		row.Outcome, row.Class, row.Attempts = "waiting", "open", p.Attempts
 		if p.Attempts > 0 {
 			row.Outcome, row.Class, row.Error = "retrying", "open bad", p.Error
 		}
 		return row
 	}
 	cp := call.checkpoint
-	row := stepRow{callName: run.parseCallName(cp.Name), Attempts: cp.Attempts, Error: cp.Error, Duration: formatElapsed(cp.Duration)}
+	row.Attempts, row.Error, row.Duration = cp.Attempts, cp.Error, formatElapsed(cp.Duration)
+	row.RewindTo, row.IsResolved = cmp.Or(row.RewindTo, cp.Name), cp.Resolved
 	switch cp.Kind {
 	case "action":
 		row.Outcome = "started"

@@ -25,13 +25,18 @@ func monitorCommand(flags *flag.FlagSet) commandFunc {
 	var access monitorAccess
 	access.addFlags(flags)
 	actions := flags.Bool("actions", false, "add the buttons that change data; without it, the pages are read-only")
+	repairActions := flags.Bool("repair-actions", false, "with -actions, also add the buttons that rewind a run and resolve a step")
 	hidePayloads := flags.Bool("hide-payloads", false, "show only the size of states, events, inputs, trace steps and headers")
 	return func(ctx context.Context, a *app, _ []string) error {
+		if *repairActions && !*actions {
+			return usageErrorf("-repair-actions needs -actions")
+		}
 		address, allowed, err := access.resolve(a.getenv)
 		if err != nil {
 			return err
 		}
 		opts := monitor.Options{Actions: *actions, ControlActions: *actions, PermanentActions: *actions, BulkActions: *actions}
+		opts.RepairActions = *repairActions
 		if *hidePayloads {
 			opts.Payload = func(p monitor.Payload) string { return fmt.Sprintf("(%d bytes hidden)", len(p.Data)) }
 		}

@@ -1,0 +1,102 @@
+package monitor
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+// runRepairView is the part of a confirmationPage that previews a rewind, or the resolution of a step. Package flow makes all checks.
+type runRepairView struct {
+	runquery.Repair
+	runquery.Preview
+	Form   url.Values
+	IsUndo bool
+}
+
+func parseRunRepair(form url.Values, selected []string) runquery.Repair {
+	return runquery.Repair{
+		Run: unescapeFilterValue(selected[0]), Call: unescapeFilterValue(form.Get("call")),
+		Except: selectedIDs(form["except"]), Resolves: form.Get("do") == "resolve step",
+	}
+}
+
+func (m *monitor) describeRunRepair(r *pageRequest, selected []string) (*confirmationPage, error) {
+	args := parseRunRepair(r.form, selected)
+	preview, err := runquery.ControlOf(m.runs.engine).Preview(r.ctx, args)
+	page := &confirmationPage{
+		Question: "Rewind to “" + escapeAndTruncateLine(args.Call) + "”?", Button: "Rewind",
+		Repair: &runRepairView{args, preview, r.form, runformat.ParseCall(args.Call).Kind == runformat.UndoKind},
+	}
+	if args.Resolves {
+		page.Question, page.Button = "Resolve “"+escapeAndTruncateLine(args.Call)+"”?", "Resolve"
+	}
+	if err != nil {
+		page.Button, page.Problem = "", explainRepairError(err, "")
+	}
+	return page, nil
+}
+
+// performRunRepair relies on the token, which covers the exceptions: flow refuses a box that was changed after the preview.
+func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, error) {
+	args, token := parseRunRepair(r.form, selected), r.form.Get("token")
+	if token == "" || len(selected) != 1 {
+		return "", invalidFormError("The form must come from the preview of one run.")
+	}
+	if result := admin.TrimInvisible(r.form.Get("result")); result != "" {
+		if err := validateJSON("result", result); err != nil {
+			return "", err
+		}
+		args.Result = json.RawMessage(result)
+	}
+	if failure := admin.TrimInvisible(r.form.Get("failure")); failure != "" {
+		args.Failure = errors.New(failure)
+	}
+	if err := runquery.ControlOf(m.runs.engine).Repair(r.ctx, args, token); err != nil {
+		return "", explainRepairError(err, "The repair may have been applied. Repeat it before you resume the run.")
+	}
+	return map[bool]string{false: "rewound", true: "resolved"}[args.Resolves], nil
+}
+
+// explainRepairError shows flow's message, which has the remedy. advice, if any, is for an error of the database.
+func explainRepairError(err error, advice string) *pageError {
+	switch {
+	case errors.Is(err, mongostore.ErrConflict), errors.Is(err, flow.ErrFinished), errors.Is(err, flow.ErrTooManySignals):
+		return &pageError{Code: http.StatusConflict, Title: "Repair refused", Detail: err.Error()}
+	case errors.Is(err, mongostore.ErrInvalid), errors.Is(err, mongostore.ErrTooLarge):
+		return &pageError{Code: http.StatusBadRequest, Title: "Invalid repair", Detail: err.Error()}
+	}
+	problem := toPageError(err)
+	problem.Text = cmp.Or(advice, problem.Text)
+	return problem
+}
+
+// setResolvable lists the steps and undos without an outcome. An action or an undo that crashes every process has no stored state.
+func (p *runPage) setResolvable(d *flow.Description) {
+	names, nextUndo, hasOutcome := slices.Collect(maps.Keys(p.Stored.Calls)), "", map[string]bool{}
+	for _, cp := range d.Checkpoints {
+		hasOutcome[cp.Name] = true
+	}
+	for _, action := range d.Actions {
+		if step := runformat.StepCall(action.Step, p.Stored.Resumes[action.Step]); !hasOutcome[step] {
+			names = append(names, step)
+		} else if action.State == runformat.ActionUndoing { // the newest is undone first
+			nextUndo = runformat.UndoKind.Call(action.Step)
+		}
+	}
+	for _, name := range sortedSet(append(names, nextUndo)) {
+		if call := p.parseCallName(name); !hasOutcome[name] && (call.Type == runformat.StepKind || call.Type == runformat.UndoKind) {
+			p.Resolvable = append(p.Resolvable, call)
+		}
+	}
+}
