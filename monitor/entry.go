@@ -65,31 +65,21 @@ func encodeEntryIdentityForForm(e mongostore.Entry) string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// decodeEntryIdentityFromForm returns the entry that text identifies, or nil if text is not a valid key.
-func decodeEntryIdentityFromForm(text string) mongostore.Entry {
-	var k entryIdentityInForm
-	raw, err := base64.RawURLEncoding.DecodeString(text)
-	if err != nil || json.Unmarshal(raw, &k) != nil {
-		return nil
-	}
-	switch k.Kind {
-	case "event":
-		return mongostore.OutboxEntry{ExecutionID: k.ID, Seq: k.Seq}
-	case "child":
-		return mongostore.SpawnEntry{ParentID: k.ID, Seq: k.Seq}
-	case "timer":
-		return mongostore.Timer{ExecutionID: k.ID, Path: k.Path, FireAt: k.FireAt}
-	}
-	return nil
-}
-
-func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, err error) {
+// decodeEntryFormKeys reverses encodeEntryIdentityForForm for each key.
+func decodeEntryFormKeys(keys []string) (entries []mongostore.Entry, _ error) {
 	for _, key := range keys {
-		e := decodeEntryIdentityFromForm(key)
-		if e == nil {
+		var k entryIdentityInForm
+		raw, err := base64.RawURLEncoding.DecodeString(key)
+		switch isValid := err == nil && json.Unmarshal(raw, &k) == nil; {
+		case isValid && k.Kind == "event":
+			entries = append(entries, mongostore.OutboxEntry{ExecutionID: k.ID, Seq: k.Seq})
+		case isValid && k.Kind == "child":
+			entries = append(entries, mongostore.SpawnEntry{ParentID: k.ID, Seq: k.Seq})
+		case isValid && k.Kind == "timer":
+			entries = append(entries, mongostore.Timer{ExecutionID: k.ID, Path: k.Path, FireAt: k.FireAt})
+		default:
 			return nil, invalidFormError("The form contains an invalid entry key.")
 		}
-		entries = append(entries, e)
 	}
 	return entries, nil
 }

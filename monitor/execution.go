@@ -2,8 +2,6 @@ package monitor
 
 import (
 	"encoding/json"
-	"errors"
-	"net/http"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -55,9 +53,6 @@ type pendingEntryRow struct {
 func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	id := r.query.Get("id")
 	inspection, err := m.executionStore.Inspect(r.ctx, id)
-	if m.runs != nil && errors.Is(err, mongostore.ErrNotFound) {
-		err = &pageError{Code: http.StatusNotFound, Title: "Run not found", Text: "No run of this queue has this ID. It may be in another queue, or may have been deleted.", Detail: err.Error()}
-	}
 	if err != nil {
 		return loadedPage{}, err
 	}

@@ -123,13 +123,10 @@ func pluralize(n int, one, many string) string {
 // formatCount formats an integer of any type, and shows values above maxDisplayedCount as "1,000+".
 func formatCount(n any) string {
 	count, _ := strconv.ParseInt(fmt.Sprint(n), 10, 64)
-	switch {
-	case count > maxDisplayedCount:
+	if count > maxDisplayedCount {
 		return "1,000+"
-	case count == maxDisplayedCount:
-		return "1,000"
 	}
-	return strconv.FormatInt(count, 10)
+	return groupDigits(int(count))
 }
 
 // groupDigits formats a number that is not negative with commas, and without a cap.

@@ -63,7 +63,7 @@ func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, e
 		args.Failure = errors.New(failure)
 	}
 	if err := runquery.ControlOf(m.runs.engine).Repair(r.ctx, args, token); err != nil {
-		return "", explainRepairError(err, "The repair may have been applied. Repeat it before you resume the run.")
+		return "", explainRepairError(err, "The repair may have been applied. Reload this page to repeat it before you resume the run.")
 	}
 	return map[bool]string{false: "rewound", true: "resolved"}[args.Resolves], nil
 }
