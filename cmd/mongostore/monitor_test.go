@@ -180,3 +180,19 @@ func TestActionsFlagEnablesBulkActions(t *testing.T) {
 	m.requireText(list, "preview")
 	m.requireText(list+"&preview=cancel", `method="post"`)
 }
+
+func TestMonitorRepairsNeedBothFlags(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFixture(t, mongotest.Standalone(t))
+	engine, err := flow.New(s.setUpStore(t, mongostore.Config{}), flow.Options{})
+	require.NoError(t, err)
+	require.NoError(t, engine.Setup(t.Context()))
+	alone := s.run(t, "monitor", "-listen", "0", "-repair-actions")
+	require.Equal(t, exitUsage, alone.code)
+	require.Contains(t, alone.err, "-repair-actions needs -actions")
+	rewind := url.Values{"do": {"rewind run"}, "entry": {"missing"}, "call": {"step tax"}}
+	s.startMonitor(t, "-actions").requireStatus(http.StatusForbidden, "?queue=-", rewind)
+	_, page := s.startMonitor(t, "-actions", "-repair-actions").request("?queue=-", rewind)
+	require.Contains(t, page, "Run not found")
+}

@@ -73,7 +73,7 @@ func TestActionsInABrowser(t *testing.T) {
 
 	b.Open(server.URL + "/ops/?page=dead")
 	key := b.Eval("document.querySelector('[name=entry]').value")
-	attempt := "?" + url.Values{"entry": {key}}.Encode()
+	attempt := "?" + url.Values{"do": {"requeue"}, "entry": {key}}.Encode()
 	foreign := strings.Replace(other.URL, "127.0.0.1", "localhost", 1)
 	for from, wantTitle := range map[string]string{
 		server.URL + "/forged" + attempt + "&to=" + url.QueryEscape(server.URL+"/look/?page=dead"): "Read-only",
@@ -96,10 +96,10 @@ func TestActionsInABrowser(t *testing.T) {
 	require.Zero(t, s.CountDeadLetters(t))
 }
 
-// serveForgedForm serves a page whose form posts a requeue action to the URL in the "to" parameter.
+// serveForgedForm serves a page whose form posts its query parameters to the URL in the "to" parameter.
 func serveForgedForm(w http.ResponseWriter, r *http.Request) {
 	form := template.Must(template.New("").Parse(`<!doctype html><link rel="icon" href="data:,"><form method="post" action="{{.Get "to"}}">` +
-		`<input type="hidden" name="do" value="requeue"><input type="hidden" name="entry" value="{{.Get "entry"}}"><button>Win</button></form>`))
+		`{{range $name, $_ := .}}<input type="hidden" name="{{$name}}" value="{{$.Get $name}}">{{end}}<button>Win</button></form>`))
 	_ = form.Execute(w, r.URL.Query()) // fails only if the client has disconnected
 }
 
