@@ -19,6 +19,7 @@ import (
 // An action's undo gets its result, and a failure means that no attempt has had an effect. An undo cannot be resolved with a failure.
 //
 // The run must be paused as for Rewind, and stays paused. Repeating the call changes nothing, so repeat it after an error of the database.
+// A dead-lettered run also needs Engine.Resume.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrConflict if the run is not paused, is leased or is a finished child, or if the step has
 // another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open transaction, with ErrTooLarge if result exceeds 15 MiB.
