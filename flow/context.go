@@ -296,6 +296,9 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 		c.activation.dryRuns.guessResult(c, cp.Name, &guessed)
 		return guessed, nil
 	}
+	if cp.Resolved {
+		return decodeOrBlockRun[T](c, fmt.Sprintf("rewind the run to %q, and resolve it again: its resolved result", cp.Name), cp.Data), nil
+	}
 	return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil
 }
 

@@ -45,7 +45,7 @@ func (e engineControl) Repair(ctx context.Context, args runquery.Repair, token s
 			return err
 		}
 		if token != "" && token != p.preview.Token && !p.preview.IsRepeat {
-			return refuse("run %q has changed since the preview; preview the repair again", args.Run)
+			return refuse("run %q or an exception has changed since the preview; preview the repair again", args.Run)
 		}
 		if err := p.apply(ctx); !errors.Is(err, errRunChanged) {
 			return err

@@ -39,12 +39,12 @@ func (p *repair) planResolve() error {
 	p.apply = func(ctx context.Context) error { return p.wakeAndInsert(ctx, cp) }
 	switch stored := p.history.Get(name); {
 	case runformat.IsFinished(r.Status):
-		return fmt.Errorf("%w; rewind it to the step first", r.finishedError())
+		return fmt.Errorf("%w; first rewind it to the step, or to an earlier checkpoint", r.finishedError())
 	case stored != nil:
 		p.preview.IsRepeat = true
 		return p.checkSameOutcome(stored, cp)
 	case !isPending:
-		return invalid("call", `must name a step or an undo that has begun and has no outcome, such as "step charge"`)
+		return invalid("call", `must name a step or an undo that has begun and has no outcome, as "step NAME" or "undo NAME"`)
 	}
 	p.noteIf(true, "The step is not attempted again. Check first whether its attempts have had an effect.")
 	p.noteIf(state.Role == runformat.UndoRole, "The action then counts as undone, so undo it by hand first.")
@@ -92,6 +92,9 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 	if !p.preview.IsRepeat {
 		r, ch := *p.run, mongostore.Changes{}
+		if r.Failing.Call == cp.Name { // the tools would announce another attempt
+			r.Failing = runformat.Failing{}
+		}
 		_ = r.applyExternalChange(func() error { r.forceWake(&ch); return nil })
 		if err := p.commit(ctx, &r, ch); err != nil {
 			return err

@@ -24,8 +24,9 @@ import (
 // First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. Until from has a new
 // checkpoint, repeating the call changes nothing, so repeat it after an error of the database.
 //
-// Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, or if an
-// action might be repeated or left open. Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.
+// Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, if an
+// action might be repeated or left open, or if from or a later call has returned ErrCancelled.
+// Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.
 // Returns ErrInvalid if an argument is invalid, id belongs to a schedule, or ctx has an open transaction.
 func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) error {
 	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: from, Except: except}, "")
@@ -45,8 +46,10 @@ type rewind struct {
 
 func (w *rewind) plan(ctx context.Context) error {
 	w.args.Except = slices.Compact(slices.Sorted(slices.Values(w.args.Except)))
-	if w.from = w.history.Get(w.args.Call); w.from == nil && isStepName(w.args.Call) { // after Resume, the step has another name
-		w.from = w.history.Get(w.run.currentCall(w.args.Call))
+	w.from = w.history.Get(w.args.Call)
+	latest := w.history.Get(w.run.currentCall(w.args.Call))
+	if latest != nil && isStepName(w.args.Call) && (w.from == nil || latest.Resolved) {
+		w.from = latest // after Resume, the step has another name
 	}
 	if last := w.run.CurrentRewind(); w.from == nil && last.From != "" && last.From == w.args.Call {
 		return w.planRepeat(ctx, last)
@@ -77,7 +80,7 @@ func (w *rewind) selectCheckpoints() error {
 	r := w.run
 	switch {
 	case w.from == nil:
-		return invalid("from", `must name a checkpoint of the run, such as "step charge"`)
+		return invalid("from", `must name a checkpoint of the run with its kind, as in "step NAME"`)
 	case isChildResult(w.from.Name):
 		return invalid("from", fmt.Sprintf("must not be a child's result; to run the child again, rewind to %q", r.currentCall(w.from.Name)))
 	case w.from.Name == runformat.VersionCall && len(w.args.Except) > 0: // Version would return 0
@@ -87,12 +90,15 @@ func (w *rewind) selectCheckpoints() error {
 		call := r.currentCall(name)
 		_, isPending := r.Calls[call]
 		if w.history.Get(call) == nil && (!isPending || !isWaitName(call)) || call == r.currentCall(w.from.Name) {
-			return invalid("except", fmt.Sprintf("must name a checkpoint other than from, or a pending wait, got %q", shorten(name, maxNameBytes)))
+			return invalid("except", fmt.Sprintf("must name a checkpoint other than the target, or a pending wait, got %q", shorten(name, maxNameBytes)))
 		}
 		w.isExcepted = withKey(w.isExcepted, call, true)
 	}
 	w.kept = new(runlog.History)
 	for _, cp := range w.stored {
+		if cp.Kind == runlog.KindCancelled && cp.Seq >= w.from.Seq { // the replay might ship a cancelled order, or never reach its refund
+			return refuse("%q has received the run's cancellation; rewind to a later checkpoint, or start a new run", cp.Name)
+		}
 		call, decisive := r.currentCall(cp.Name), cp
 		// A child reports once, so its result stays with its start. An action's record goes with its outcome, or the action would be open.
 		if isChildResult(cp.Name) || cp.Kind == runlog.KindAction && call != r.currentCall(w.from.Name) {
@@ -198,11 +204,6 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}
-	for _, cp := range w.dropped {
-		if isSkippedByCancel(cp) { // the run is not clean, so it could otherwise ship a cancelled order
-			r.Calls = withKey(r.Calls, cp.Name, callState{Since: w.now(), Cancelled: true, Added: true})
-		}
-	}
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
 	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations()}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
@@ -212,11 +213,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	}
 }
 
-func isSkippedByCancel(cp *checkpoint) bool {
-	return cp.Kind == runlog.KindCancelled && !isWaitName(cp.Name) && !isChildResult(cp.Name)
-}
-
-// reopenInDoubt makes a rewound run due, or queues it. The run is not clean, so that a cancellation cannot hide a dropped step's effect.
+// reopenInDoubt makes a rewound run due, or queues it. The run is not clean, so that a cancellation does not skip its next step.
 func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 	r.cancelTimer(ch)
 	if r.Status = runformat.Running; !r.Cancel {

@@ -32,7 +32,7 @@ func (w *rewind) describe() {
 		byTitle[title] = append(byTitle[title], runquery.PreviewCall{Name: name, Marks: marks, MayExcept: mayExcept})
 	}
 	for _, cp := range w.dropped {
-		if call := r.currentCall(cp.Name); call == cp.Name && !isSkippedByCancel(cp) {
+		if call := r.currentCall(cp.Name); call == cp.Name {
 			add(w.sectionOf(cp), call, call != r.currentCall(w.from.Name), w.marksOf(cp)...)
 		}
 	}
@@ -107,6 +107,9 @@ func (w *rewind) marksOf(cp *checkpoint) (marks []string) {
 	if isStepName(cp.Name) && byRole[cp.Role] != "" {
 		marks = append(marks, byRole[cp.Role])
 	}
+	if cp.Kind == runlog.KindError {
+		marks = append(marks, "had failed")
+	}
 	if cp.Resolved {
 		marks = append(marks, "was resolved by hand")
 	}
@@ -120,7 +123,8 @@ func (w *rewind) addNotes() {
 	r := w.run
 	w.noteIf(true, "Nothing is undone, and each step gets a new idempotency key, so effects can be repeated. "+
 		"That includes a step that a crash or a termination has interrupted, which may not be listed.")
-	w.noteIf(r.Cancel, "The run stays cancelled. It may still execute the next step of each branch, and the steps before an exception.")
+	w.noteIf(true, "The run forgets the dropped steps, so it never refunds a dropped charge, even if it fails or is cancelled.")
+	w.noteIf(r.Cancel, "The run stays cancelled. Each branch may execute its next step, and the cancellation may skip later ones.")
 	w.noteIf(r.Status == runformat.Done && w.history.HasActions(), "If the run now fails, it undoes the actions that no Keep has kept.")
 	w.noteIf(w.from.Kind == runlog.KindSignal, "The run needs another such signal, with a new key, even if a Select has chosen this one.")
 	w.noteIf(len(r.Requests) > 0, "A request keeps its first reply, even if the run now decides otherwise.")

@@ -154,6 +154,7 @@ func TestResolveTakesAResultOrAnError(t *testing.T) {
 		confirmRepair(t, pages, withFields(form, url.Values{field: {`"bank"`}}))
 		requireErrorPage(t, post(t, pages, runURL(field), form), http.StatusConflict, "already has an outcome")
 		require.Empty(t, offeredRepairs(t, pages, field)["Resolve"])
+		require.NotContains(t, requireTexts(t, pages, field, "Ready to run"), "next attempt")
 		pressButton(t, pages, field, "resume")
 		runs.Drain(t)
 		requireTexts(t, pages, field, "step refund resolved", `"bank"`, want)

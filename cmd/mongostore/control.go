@@ -232,7 +232,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 // explainCancellation returns "" unless a call of an unfinished run has received a cancellation.
 func (a *app) explainCancellation(id, status string, run *runformat.State) string {
 	if reason := run.ExplainCancellation(status); reason != "" {
-		return reason + "; to stop the run without undoing its effects, use " + a.suggest("terminate", id)
+		return reason + "; if a step keeps failing, see `mongostore help resolve`; to stop the run without undoing its effects, use " +
+			a.suggest("terminate", id)
 	}
 	return ""
 }

@@ -57,7 +57,11 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 			return skipIfRefused(err, "")
 		},
 		perform: func(ctx context.Context, e *flow.Engine, _ string) error {
-			return cmp.Or(skipIfRefused(runquery.ControlOf(e).Repair(ctx, repair, preview.Token), ""), ifRepeat)
+			err := skipIfRefused(runquery.ControlOf(e).Repair(ctx, repair, preview.Token), "")
+			if _, isRefused := err.(*skipError); err != nil && !isRefused {
+				a.logf("the repair may have been applied; repeat it before you resume the run")
+			}
+			return cmp.Or(err, ifRepeat)
 		},
 	})
 }

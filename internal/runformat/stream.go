@@ -18,6 +18,7 @@ type Stream struct {
 	Unresolved map[string]int64 `json:"unresolved,omitempty"`
 	Generation bson.ObjectID    `json:"generation,omitzero"`
 	TrimmedAt  int64            `json:"trimmed_at,omitempty"` // in Unix seconds: when a writer last deleted the expired chunks
+	Rewound    int64            `json:"rewound,omitempty"`    // the last position before the latest Rewind
 }
 
 // StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. No label can match it.

@@ -21,6 +21,6 @@ func (s *Streams) AfterRewind(ctx context.Context, g GenerationID, old runformat
 			w.state.Unresolved = withKey(w.state.Unresolved, step, cp.StreamAttempt)
 		}
 	}
-	w.state.Generation = g.Generation
+	w.state.Generation, w.state.Rewound = g.Generation, w.state.End
 	return w.state, err
 }

@@ -26,6 +26,8 @@ func (w *Writer) Resolve(checkpointOf func(step string) *Checkpoint, hasReturned
 			continue
 		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // Resume would discard the wrong attempt
 			err = w.restoreAttempt(ctx, step, 0)
+		case cp.Kind == KindCancelled && unresolved[step] != 0 && unresolved[step] <= w.state.Rewound: // no attempt has followed a rewind
+			err = w.restoreAttempt(ctx, step, 0)
 		case cp.Kind == KindResult && cp.StreamAttempt != unresolved[step]:
 			err = w.restoreAttempt(ctx, step, cp.StreamAttempt)
 		}

@@ -13,8 +13,8 @@ type Repair struct {
 
 // Preview describes a Repair to an operator. The command and the monitor show the same texts.
 type Preview struct {
-	Sections []Section `json:"sections"`
-	Notes    []string  `json:"notes"`
+	Sections []Section `json:"sections,omitempty"`
+	Notes    []string  `json:"notes,omitempty"`
 	IsRepeat bool      `json:"-"` // the repair has been made already
 	Token    string    `json:"-"` // identifies the previewed effect, for Control.Repair
 }

@@ -201,7 +201,9 @@ func TestRewindKeepsACancellationAndForgetsADroppedRefund(t *testing.T) {
 		want := fmt.Sprint("fraud", s.clock.Now().UnixMilli())
 		require.NoError(t, s.e.CancelWith(s.ctx(), "r", "fraud"))
 		s.advance(time.Hour)
-		s.rewind("signal shipped#1")
+		s.requireRewindRefused("step pay", "has received the run's cancellation")
+		s.requireRefusal(s.tryRewind("step pay", "signal shipped#1", "step refund"), "has received the run's cancellation")
+		s.rewind("step refund")
 		s.proceed()
 		s.requireOutcome("CANCELLED", "pay", "refund", "refund")
 		require.Equal(t, want, causes.all()[len(causes.all())-1])
@@ -244,10 +246,9 @@ func TestRewindDoesNotExecuteAStepThatACancellationHasSkipped(t *testing.T) {
 		s.deploy(s.orRefund(s.step("ship")))
 		start(s.fixture, s.w, "r", 0)
 		s.cancel()
-		require.Equal(t, map[string][]string{"Steps that run again": {"step refund, IgnoreCancel"}}, rewindSections(s.preview("step ship")))
-		s.rewind("step ship")
+		s.requireRewindRefused("step ship", "has received the run's cancellation")
 		s.proceed()
-		s.requireOutcome("CANCELLED", "refund", "refund")
+		s.requireOutcome("CANCELLED", "refund")
 	})
 }
 
@@ -294,6 +295,43 @@ func TestRewindDiscardsTheItemsOfDroppedSteps(t *testing.T) {
 		s.proceed()
 		s.requireOutcome("DONE")
 		require.Equal(t, tc.kept, keptOfFinished(s.fixture, "r"))
+	})
+}
+
+func TestRewindDiscardsTheItemsOfADroppedStepThatIsThenCancelled(t *testing.T) {
+	says := func(step, text string) call { return func(c *flow.Context) error { return say(c, step, text) } }
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(says("a", "old"), says("b", "old"))
+		s.deploy(says("a", "new"), says("b", "new"))
+		s.rewind("step a")
+		s.cancel()
+		s.proceed()
+		s.requireOutcome("CANCELLED")
+		require.Equal(t, []string{"a: new"}, keptOfFinished(s.fixture, "r"))
+	})
+}
+
+func TestRewindIsNoRepeatOnceTheRunHasFinished(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(s.step("a"))
+		s.rewind("step a")
+		require.NoError(t, s.e.Terminate(s.ctx(), "r", ""))
+		s.requireRewindRefused("step a", "an earlier rewind")
+	})
+}
+
+func TestRewindRefusesToKeepAChildWhoseResultIsLost(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		var child *flow.Workflow[int, int]
+		s.deploy(func(c *flow.Context) error { _, err := flow.StartChild(c, child, "child", 0); return err }, s.step("a"), awaitParcel)
+		child = flow.Register(s.e, "waiter", func(c *flow.Context, _ int) (int, error) { return flow.WaitForSignal[int](c, "go", 0) })
+		start(s.fixture, s.w, "r", 0)
+		s.drain(s.e)
+		require.NoError(t, s.e.Terminate(s.ctx(), "r", ""))
+		s.drain(s.e)
+		s.requireStatus(s.e, "child", "CANCELLED")
+		require.NoError(t, s.e.Delete(s.ctx(), "child"))
+		s.requireRewindRefused("step a", "has no result")
 	})
 }
 
