@@ -25,6 +25,8 @@ func TestMixedVersionsFlow(t *testing.T) {
 			testFlowRequests(t, commit, program)
 			if commit == thirdRelease {
 				testFlowBesideThirdRelease(t, program)
+			} else {
+				testFlowRepairs(t, program)
 			}
 		})
 	}

@@ -21,6 +21,7 @@ func TestDocumentedRole(t *testing.T) {
 	server, role := mongotest.StartWithAuth(t), mongotest.DocumentedRole(t)
 	for name, test := range map[string]func(*testing.T, *fixture){
 		"Calls": testEveryCallWithRole, "Controls": testEveryControlWithRole, "ScheduleAndRetention": testScheduleAndRetentionWithRole,
+		"Repairs": repairWithRole,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -7,6 +7,7 @@
 //   - cancel: Cancel, Terminate, deadlines, interruptible steps and compensation
 //   - replay: names of calls, deploys, versions, blocked runs and the cache of checkpoints
 //   - run: delays, results, labels, pauses, reruns, failing runs, Resume, Delete and ContinueAsNew
+//   - repair: Rewind and ResolveStep
 //   - stream, limits, schedule, retention: the features with those names
 //   - lease: lost leases, crashes, stalled engines and commits that take the lease
 //   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown

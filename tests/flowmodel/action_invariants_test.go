@@ -61,7 +61,7 @@ func (r *sagaRecord) checkEntry(e *ledgerEntry, isKeptBySuccess bool) (state str
 	switch {
 	case e.do.appliedAt == 0:
 		return "failed"
-	case e.undo.calls == 0:
+	case e.undo.beganAt == 0:
 		r.reportIf(!isKept && e.unreturnedKeeps == 0, "%s is neither kept nor undone", step)
 		return "kept"
 	}

@@ -22,6 +22,8 @@ func diceFor(values ...any) dice {
 type sagaInput struct {
 	Round   int // the number of calls of ContinueAsNew so far
 	IsChild bool
+
+	HasNoActions bool // steps replace the actions, so that most rewinds are accepted
 }
 
 // statement is a part of a generated function.
@@ -82,6 +84,10 @@ func (g sagaGenerator) generate(n int, item string) (list []statement) {
 			g.usedNames[st.name], st.ignoresFailure = true, g.chance(40)
 		}
 		switch kind {
+		case "action":
+			if g.HasNoActions {
+				st.kind = "step"
+			}
 		case "parallel":
 			st.branches = [][]statement{g.generate(2, item), g.generate(1+g.IntN(2), item)}
 		case "map":
@@ -122,7 +128,7 @@ func (x sagaReplay) runBranch(c *flow.Context, code []statement) (passed []strin
 		case "reject":
 			return passed, errors.New("a check has failed")
 		case "continue":
-			return passed, flow.ContinueAsNew(sagaInput{x.Round + 1, x.IsChild})
+			return passed, flow.ContinueAsNew(sagaInput{x.Round + 1, x.IsChild, x.HasNoActions})
 		case "keep":
 			x.service.beginKeep(x.sagaProcess, c.RunID(), passed)
 			flow.Keep(c)
@@ -152,16 +158,16 @@ func (x sagaReplay) runCall(c *flow.Context, st statement) (passed []string, err
 			return x.service.checkResult(request, result), err
 		}
 	case "step":
-		err = flow.Do(c, name, func(context.Context) error {
+		err = flow.Do(c, name, func(ctx context.Context) error {
 			x.gate.pass(inStep)
-			return x.service.callStep(x.sagaProcess, c.RunID(), name, x.Round)
+			return x.service.callStep(x.sagaProcess, c.RunID(), name, flow.IdempotencyKey(ctx), x.Round)
 		}, flow.StepOptions{MayRepeatAfterCrash: st.variant == 0})
 	case "wait":
 		_, err = flow.WaitForSignal[int](c, st.name, duration)
 	case "sleep":
 		err = flow.Sleep(c, name, duration)
 	case "child":
-		_, err = flow.RunChild(c, x.workflow, c.ChildID(name), sagaInput{IsChild: true})
+		_, err = flow.RunChild(c, x.workflow, c.ChildID(name), sagaInput{IsChild: true, HasNoActions: x.HasNoActions})
 	case "parallel":
 		err = flow.Parallel(c, func(c *flow.Context) error { return runItem(c, 0) }, func(c *flow.Context) error { return runItem(c, 1) })
 	case "map":

@@ -30,6 +30,7 @@ type sagaRecord struct {
 	entries   map[string]*ledgerEntry // by step
 	stepCalls int
 	lines     []string
+	repairs   repairLedger
 
 	lastProcess            *sagaProcess
 	isCancelled, isUndoing bool
@@ -66,7 +67,7 @@ func (s *sagaService) update(id string, change func(*sagaRecord)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.position++; s.runs[id] == nil {
-		s.runs[id] = &sagaRecord{service: s, id: id, entries: map[string]*ledgerEntry{}}
+		s.runs[id] = &sagaRecord{service: s, id: id, entries: map[string]*ledgerEntry{}, repairs: newRepairLedger()}
 	}
 	change(s.runs[id])
 }
@@ -158,11 +159,12 @@ var (
 	errRejected    = mongostore.Permanent(errors.New("rejected"))
 )
 
-func (s *sagaService) callStep(p *sagaProcess, id, step string, round int) (err error) {
+func (s *sagaService) callStep(p *sagaProcess, id, step, key string, round int) (err error) {
 	s.update(id, func(r *sagaRecord) {
 		r.stepCalls++
 		err = pick(diceFor(s.seed, id, step, r.stepCalls), nil, nil, nil, nil, errUnavailable, errRejected)
 		r.logf("%s calls %s: %v", p, step, err)
+		r.checkAttemptAfterRepairs(p, "step "+step, key)
 		for _, e := range r.entries {
 			r.reportIf(e.request.Round == round && r.isCancelled && !r.isDisturbed && !p.wasFrozen(), "%s began after Cancel", step)
 		}
@@ -181,6 +183,11 @@ type serviceCall struct {
 }
 
 func (r *sagaRecord) do(c *serviceCall) {
+	if r.repairs.droppedRequests[c.actionRequest] {
+		r.reportIf(!c.process.wasFrozen(), "%s got the input of a dropped record", c.checkpoint)
+		c.err = errRejected
+		return
+	}
 	e := cmp.Or(r.entries[c.Step], &ledgerEntry{request: c.actionRequest})
 	r.entries[c.Step] = e
 	r.answer(c, e, &e.do)
@@ -203,7 +210,7 @@ func (r *sagaRecord) answer(c *serviceCall, e *ledgerEntry, op *operation) {
 	s := r.service
 	if op.calls++; op.calls == 1 {
 		r.reportIf(s.keys[c.key], "%s has the key of another operation", c.checkpoint)
-		op.key, op.beganAt, s.keys[c.key] = c.key, s.position, true
+		op.key, op.beganAt, s.keys[c.key] = c.key, cmp.Or(op.beganAt, s.position), true
 	}
 	switch d, isDo := diceFor(s.seed, r.id, c.checkpoint, op.calls), op == &e.do; {
 	case op.isRejected:
@@ -222,6 +229,7 @@ func (r *sagaRecord) answer(c *serviceCall, e *ledgerEntry, op *operation) {
 		op.appliedAt = cmp.Or(op.appliedAt, s.position)
 	}
 	r.logf("%s calls %s: %v", c.process, c.checkpoint, c.err)
+	r.checkAttemptAfterRepairs(c.process, c.checkpoint, c.key)
 	r.reportIf(c.key != op.key, "%s got a second key", c.checkpoint)
 	r.reportIf(c.actionRequest != e.request || c.action != c.Action, "%s did not get the stored action and input", c.checkpoint)
 	r.lastProcess, c.repeatsAnsweredCall = c.process, op.answeredTo != nil

@@ -26,26 +26,32 @@ const (
 // TestActionModel checks that each effect of an action is either kept or undone once, although each deploy gives every run an unrelated
 // function.
 func TestActionModel(t *testing.T) {
+	runActionScenarios(t, defaultActionScenarios, func(*actionScenario, uint64) {},
+		"deploys", "kills", "stalls", "cancellations", "lost replies", "calls repeated after a kill or stall", "DONE", "FAILED", "CANCELLED",
+		"actions kept", "actions undone", "actions failed", "blocked at success", "blocked at ContinueAsNew")
+}
+
+// runActionScenarios logs the counts of all events. It requires the given events, unless fewer scenarios than the default have run.
+func runActionScenarios(t *testing.T, defaultCount int, configure func(s *actionScenario, index uint64), events ...string) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	var mu sync.Mutex
 	totals := map[string]int{}
-	runScenarios(t, defaultActionScenarios, func(t *testing.T, server *mongotest.Server, seed, index uint64) *actionScenario {
-		return newActionScenario(t, server, seed, index, func(event string, n int) {
+	runScenarios(t, defaultCount, func(t *testing.T, server *mongotest.Server, seed, index uint64) *actionScenario {
+		s := newActionScenario(t, server, seed, index, func(event string, n int) {
 			mu.Lock()
 			defer mu.Unlock()
 			totals[event] += n
 		})
+		configure(s, index)
+		return s
 	})
 	for _, event := range slices.Sorted(maps.Keys(totals)) {
 		t.Logf("%6d %s", totals[event], event)
 	}
-	if totals["runs"] < defaultActionScenarios*wavesPerScenario*runsPerWave {
+	if totals["runs"] < defaultCount*wavesPerScenario*runsPerWave {
 		return
 	}
-	for _, event := range []string{
-		"deploys", "kills", "stalls", "cancellations", "lost replies", "calls repeated after a kill or stall", "DONE", "FAILED", "CANCELLED",
-		"actions kept", "actions undone", "actions failed", "blocked at success", "blocked at ContinueAsNew",
-	} {
+	for _, event := range events {
 		assert.Positive(t, totals[event], event)
 	}
 }
@@ -59,6 +65,8 @@ type actionScenario struct {
 	processCount int
 	drains       int
 	addToTotal   func(event string, n int)
+
+	hasRepairs, hasFixedCode bool
 }
 
 func newActionScenario(t *testing.T, server *mongotest.Server, seed, index uint64, addToTotal func(string, int)) *actionScenario {
@@ -82,6 +90,8 @@ func (s *actionScenario) run() {
 			s.deployNewFunctions()
 		}
 		s.clock.Advance(leaseFor + time.Second)
+		s.repairSome(s.selectRuns(isUnfinished), 35)
+		s.repairSome(s.selectRuns(isFinished), 15)
 	}
 	s.finishSagas()
 	for id, run := range s.runs {
@@ -107,12 +117,15 @@ func (s *actionScenario) run() {
 func (s *actionScenario) startWave() {
 	for range runsPerWave {
 		s.starts++
-		_, err := s.sagas.Start(s.ctx, fmt.Sprint("run", s.starts), sagaInput{})
+		_, err := s.sagas.Start(s.ctx, fmt.Sprint("run", s.starts), sagaInput{HasNoActions: s.hasRepairs && s.starts%2 == 0})
 		s.requireNoError(err)
 	}
 }
 
 func (s *actionScenario) deployNewFunctions() {
+	if s.hasFixedCode {
+		return
+	}
 	s.version++
 	s.service.count("deploys")
 }
@@ -182,11 +195,13 @@ func (s *actionScenario) drainWithFault() {
 		})
 	}
 	s.signalAndCancel(10)
+	s.repairSome(held, 10)
 	if s.chance(70) {
 		s.deployNewFunctions()
 	}
 	if s.chance(80) {
-		s.endLeases(held, fault == "kills" || s.chance(30))
+		s.endLeases(held, fault == "kills" || s.chance(30) || s.hasRepairs && s.chance(70))
+		s.repairSome(held, 60)
 		s.drainUntil(nowhere)
 	}
 	if fault == "stalls" {

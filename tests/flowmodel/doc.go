@@ -12,7 +12,8 @@
 // options of ScheduleWith. TestDeletionModel reuses IDs, and deletes finished runs at random.
 //
 // TestActionModel has 50 runs in each scenario, and gives each run an unrelated function at each deploy. It kills and stalls
-// engines, and compares the runs with the ledger of a fake idempotent service.
+// engines, and compares the runs with the ledger of a fake idempotent service. TestRepairModel also rewinds those runs, and
+// resolves their steps.
 //
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add

@@ -37,6 +37,7 @@ func TestFlow(t *testing.T) {
 		"other key":            testFlowOtherKey,
 		"actions":              testFlowActions,
 		"requests":             testFlowRequests,
+		"repairs":              testFlowRepairs,
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
 		client := cluster.Client(options.Client().SetMonitor(f.commands.Monitor()))
