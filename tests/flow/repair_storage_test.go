@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -94,7 +95,9 @@ func TestRepairQueryCostIsProportionalToTheRun(t *testing.T) {
 			target := commandTarget(command.Body)
 			_, collection, _ := strings.Cut(target, " ")
 			if documents := map[string]int{"flow_executions": 2, "flow_checkpoints": 5}[collection]; documents > 0 && command.Name != "insert" {
-				checkpointQueries{f, e, rec}.requireCost(command.Body, 1, documents)
+				for _, statement := range repairSplitDeletes(t, command.Body) {
+					checkpointQueries{f, e, rec}.requireCost(statement, 1, documents)
+				}
 				explained = append(explained, target)
 			}
 		}
@@ -102,6 +105,21 @@ func TestRepairQueryCostIsProportionalToTheRun(t *testing.T) {
 			require.Subset(t, explained, []string{name + " flow_executions", name + " flow_checkpoints", "update flow_executions"})
 		}
 	})
+}
+
+// repairSplitDeletes returns one command for each statement of a delete, because the server explains no batch.
+func repairSplitDeletes(t *testing.T, command bson.Raw) (commands []bson.Raw) {
+	deletes, ok := command.Lookup("deletes").ArrayOK()
+	if !ok {
+		return []bson.Raw{command}
+	}
+	statements, err := deletes.Values()
+	require.NoError(t, err)
+	for _, statement := range statements {
+		single := bson.D{{Key: "delete", Value: command.Lookup("delete")}, {Key: "deletes", Value: bson.A{statement}}}
+		commands = append(commands, rawbson.MustMarshal(single))
+	}
+	return commands
 }
 
 func repairSaveDocuments(f *fixture) (restore func()) {

@@ -74,9 +74,10 @@ func (p *sagaProcess) intercept(ctx context.Context, info flow.StepInfo, next fu
 
 // callService can freeze before or after the effect. It ignores the end of ctx, as a request in flight does.
 func (p *sagaProcess) callService(ctx context.Context, c *serviceCall, point stallPoint, handle func(*sagaRecord, *serviceCall)) {
+	c.process, c.key = p, flow.IdempotencyKey(ctx)
+	p.service.update(c.Run, func(r *sagaRecord) { r.repairs.usedKeys[c.key] = true }) // a rewind may retire the key during a stall
 	p.gate.pass(point)
 	defer p.gate.pass(point)
-	c.process, c.key = p, flow.IdempotencyKey(ctx)
 	if p.service.update(c.Run, func(r *sagaRecord) { handle(r, c) }); !c.repeatsAnsweredCall {
 		return
 	}

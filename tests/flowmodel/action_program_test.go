@@ -71,8 +71,12 @@ func generateSaga(d dice, in sagaInput) []statement {
 
 // generate returns n statements. item is the suffix of the names inside a Map.
 func (g sagaGenerator) generate(n int, item string) (list []statement) {
+	var weights map[string]int
+	if g.HasNoActions {
+		weights = map[string]int{"child": 7, "wait": 8, "parallel": 4, "map": 2, "keep": 1}
+	}
 	for len(list) < n {
-		kind := pickWeighted(g.dice, statementWeights, nil)
+		kind := pickWeighted(g.dice, statementWeights, weights)
 		st := statement{kind: kind, name: kind, variant: g.IntN(len(registeredActions))}
 		if count := namesPerKind[kind]; count > 0 {
 			if st.name += fmt.Sprint(g.IntN(count)); kind == "action" {

@@ -183,8 +183,7 @@ type serviceCall struct {
 }
 
 func (r *sagaRecord) do(c *serviceCall) {
-	if r.repairs.droppedRequests[c.actionRequest] {
-		r.reportIf(!c.process.wasFrozen(), "%s got the input of a dropped record", c.checkpoint)
+	if r.isDroppedAttempt(c) {
 		c.err = errRejected
 		return
 	}

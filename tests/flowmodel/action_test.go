@@ -117,8 +117,12 @@ func (s *actionScenario) run() {
 func (s *actionScenario) startWave() {
 	for range runsPerWave {
 		s.starts++
-		_, err := s.sagas.Start(s.ctx, fmt.Sprint("run", s.starts), sagaInput{HasNoActions: s.hasRepairs && s.starts%2 == 0})
+		id := fmt.Sprint("run", s.starts)
+		_, err := s.sagas.Start(s.ctx, id, sagaInput{HasNoActions: s.hasRepairs && s.starts%2 == 0})
 		s.requireNoError(err)
+		if s.hasRepairs { // most waits would otherwise time out, and leave no signal for a rewind to return
+			s.requireNoError(s.operator.Signal(s.ctx, id, "wait0", 1, ""))
+		}
 	}
 }
 

@@ -12,9 +12,9 @@ import (
 
 // repairLedger has the consequences of a run's repairs for its later attempts.
 type repairLedger struct {
-	finalCalls, droppedCalls map[string]bool // a final call was resolved, or kept by a rewind
+	finalCalls, droppedCalls map[string]bool // a final call was resolved, or had an outcome and was not in a preview
 	usedKeys, retiredKeys    map[string]bool
-	droppedRequests          map[actionRequest]bool // of failed actions; a former lease holder may still send them
+	droppedRequests          map[actionRequest]bool // of failed actions
 }
 
 func newRepairLedger() repairLedger {
@@ -33,10 +33,18 @@ func (r *sagaRecord) checkAttemptAfterRepairs(p *sagaProcess, call, key string) 
 	if l.usedKeys[key] = true; p.wasFrozen() {
 		return
 	}
-	r.reportIf(l.finalCalls[call], "%s was attempted although it was kept or resolved", call)
+	r.reportIf(l.finalCalls[call], "%s was attempted although its outcome was final", call)
 	r.reportIf(l.retiredKeys[key], "%s has a key from before a rewind", call)
 	r.countIf(l.droppedCalls[call], "dropped steps that ran again")
 	delete(l.droppedCalls, call)
+}
+
+// isDroppedAttempt reports whether c belongs to a failed action that a rewind has dropped. Only a former lease holder may still send it.
+func (r *sagaRecord) isDroppedAttempt(c *serviceCall) bool {
+	l := r.repairs
+	isDropped := l.droppedRequests[c.actionRequest] && l.retiredKeys[c.key]
+	r.reportIf(isDropped && !c.process.wasFrozen(), "%s has a key from before a rewind", c.checkpoint)
+	return isDropped
 }
 
 type acceptedRewind struct {
@@ -96,10 +104,13 @@ func (r *sagaRecord) checkKeptCheckpoints(w acceptedRewind) {
 		isExcepted := slices.ContainsFunc(w.Except, func(call string) bool {
 			return call == cp.Name || nameOfCall(call) == nameOfCall(cp.Name) && !strings.HasPrefix(call, "keep ")
 		})
+		_, hasOutcome := findCheckpoint(w.after, "step "+nameOfCall(cp.Name))
 		switch copied, isKept := findCheckpoint(w.after, cp.Name); {
 		case strings.HasPrefix(cp.Name, "child "):
 			_, hasStart := findCheckpoint(w.after, "start "+nameOfCall(cp.Name))
 			r.reportIf(isKept != hasStart, "%s was separated from its start", cp.Name)
+		case cp.Kind == "action" && nameOfCall(cp.Name) != nameOfCall(w.Call):
+			r.reportIf(isKept != hasOutcome, "%s was separated from its outcome", cp.Name)
 		case isKept:
 			r.reportIf(!isEarlier && !isExcepted, "%s was not dropped", cp.Name)
 			r.reportIf(copied.Kind != cp.Kind || copied.Error != cp.Error || !copied.At.Equal(cp.At), "%s has changed", cp.Name)
@@ -122,6 +133,7 @@ func (r *sagaRecord) checkRewindOfAncestor(w acceptedRewind, before *flow.Descri
 	r.recordRewoundSteps(w, before, new(flow.Description))
 	r.reportIf(len(r.entries) > 0, "the run was deleted with an action")
 	r.isCancelled, r.blockedBy = false, ""
+	clear(r.repairs.finalCalls)
 }
 
 // recordRewoundSteps compares the dropped steps with the preview, and lets the dropped actions begin again.
@@ -131,8 +143,9 @@ func (r *sagaRecord) recordRewoundSteps(w acceptedRewind, before, after *flow.De
 	for _, cp := range before.Checkpoints {
 		_, isKept := findCheckpoint(after, cp.Name)
 		if isStepCall(cp.Name) {
-			r.reportIf(isKept == w.announces(r.id, cp.Name), "kept is %t for %s, unlike in the preview", isKept, cp.Name)
-			l.finalCalls[cp.Name], l.droppedCalls[cp.Name] = isKept, !isKept
+			isListed := w.announces(r.id, cp.Name) // a dropped step that is not listed must be cancelled again
+			r.reportIf(isKept == isListed && (isKept || cp.Kind != "cancelled"), "kept is %t for %s, unlike in the preview", isKept, cp.Name)
+			l.finalCalls[cp.Name], l.droppedCalls[cp.Name] = !isListed, isListed
 		}
 		step := nameOfCall(cp.Name)
 		_, hasRecord := findCheckpoint(after, "action "+step)
@@ -141,7 +154,7 @@ func (r *sagaRecord) recordRewoundSteps(w acceptedRewind, before, after *flow.De
 		case e.do.appliedAt != 0:
 			r.reportIf(cp.Name != w.Call || !cp.Resolved || !hasRecord, "%s was dropped although it has had its effect", cp.Name)
 		case hasRecord: // the action is repeated with its stored input
-			e.do = operation{}
+			l.droppedRequests[e.request], e.do = true, operation{}
 		default:
 			l.droppedRequests[e.request] = true
 			delete(r.entries, step)

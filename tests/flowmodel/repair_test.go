@@ -159,7 +159,7 @@ func (s *actionScenario) resolveAtRandom(d dice, id string) {
 		calls["step "+action.Step] = true
 	}
 	for _, cp := range run.Checkpoints {
-		calls[cp.Name] = !cp.Resolved && d.chance(3)
+		calls[cp.Name] = !cp.Resolved && cp.Kind != "action" && d.chance(3) // a record's name stands for its step
 	}
 	if maps.DeleteFunc(calls, func(_ string, isChosen bool) bool { return !isChosen }); len(calls) > 0 {
 		s.resolve(d, run, pick(d, slices.Sorted(maps.Keys(calls))...))
