@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/limits"
@@ -138,11 +137,12 @@ func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report, key string, override *limits.Quota) error {
 	_, wasOverridden := r.Overrides[key]
 	before, after := r.QuotaInEffect(key), r.DeclaredQuota(key)
-	c := plannedChange{commandName: "limits set", singularNoun: "quota", pluralNoun: "quotas", doneCount: new(atomic.Int64)}
+	c := plannedChange{singularNoun: "quota", pluralNoun: "quotas"}
 	c.effectDescription = "revert to the declared value"
 	if override != nil {
 		after, c.effectDescription = *override, "be overridden until -reset, also after a deploy"
 	}
+	c.oldQuota, c.newQuota = newQuotaRow(before), newQuotaRow(after)
 	switch name := nameQuota(r.Name, key); {
 	case override == nil && !wasOverridden:
 		a.logf("%s has no override: %s", name, describeQuota(before))
@@ -153,16 +153,10 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 	default:
 		a.logf("%s was: %s", name, describeQuota(before))
 		a.logf("%s becomes: %s", name, describeQuota(after))
-		if c.affectedCount = 1; after.Concurrency < 0 {
+		if after.Concurrency < 0 {
 			a.explainStop(r, key)
 		}
-	}
-	c.oldQuota, c.newQuota = newQuotaRow(before), newQuotaRow(after)
-	c.perform = func(ctx context.Context) (int64, error) {
-		if err := set.SetQuota(ctx, r.Name, key, override, nil); err != nil {
-			return 0, err
-		}
-		return 1, nil
+		return a.applyEach(ctx, c, func(ctx context.Context) error { return set.SetQuota(ctx, r.Name, key, override, nil) })
 	}
 	return a.applyChange(ctx, c)
 }
@@ -206,7 +200,7 @@ func repairLimitCommand(*flag.FlagSet) commandFunc {
 			a.logf("%s", a.damagedLimitError(r).problem)
 		}
 		return a.applyChange(ctx, plannedChange{
-			commandName: "limits repair", affectedCount: 1, singularNoun: "limit", pluralNoun: "limits", doneCount: new(atomic.Int64),
+			affectedCount: 1, singularNoun: "limit", pluralNoun: "limits",
 			effectDescription: "be checked against all runs, and repaired if damaged",
 			perform:           func(ctx context.Context) (int64, error) { return a.repairLimit(ctx, set, r.Name) },
 		})

@@ -54,8 +54,8 @@ func TestShowPrintsLatestCheckpoints(t *testing.T) {
 	_, err := loop.Start(t.Context(), "r", 22)
 	require.NoError(t, err)
 	s.drain(t)
-	r := s.requireRun(t, "show -flow r", exitOK, "... 2 earlier; use -json to show all\n", `step 2\x1b`, `step 21\x1b`)
-	require.NotContains(t, r.out, `step 1\x1b`)
+	r := s.requireRun(t, "show -flow r", exitOK, "... 2 earlier; use -json to show all\n", `step 2\033`, `step 21\033`)
+	require.NotContains(t, r.out, `step 1\033`)
 	require.Len(t, s.requireRun(t, "show -flow -json r", exitOK).jsonLines(t)[0]["checkpoints"], 22)
 }
 
@@ -181,4 +181,26 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 		require.Equal(t, level, x.findings[1].Level)
 		require.Contains(t, x.findings[1].Problem+": "+x.findings[1].Fix, c.want)
 	}
+}
+
+func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
+	t.Parallel()
+	s := newQueueWithRuns(t, "retry", "-a b")
+	requireHints := func(codeOfListings int) {
+		for line, code := range map[string]int{
+			"list -begins '-a ' -status WAITING -status DONE -ids": codeOfListings, "-json stuck -limit 1": codeOfListings,
+			"show -json -- '-a b'": exitNotFound,
+		} {
+			r := s.requireShell(t, line, code)
+			require.Empty(t, r.out)
+			require.Equal(t, s.requireShell(t, "-flow "+line, exitOK).out, s.paste(t, r.err).out)
+		}
+		require.NotContains(t, s.requireRun(t, "list -status DONE", codeOfListings).err, "not included")
+		require.NotContains(t, s.requireRun(t, "show absent", exitNotFound).err, "not included")
+	}
+	requireHints(exitNotFound)
+	store := s.setUpStore(t, mongostore.Config{})
+	requireHints(exitOK)
+	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{})
+	require.Empty(t, s.requireRun(t, "list", exitOK).err)
 }
