@@ -90,7 +90,7 @@ func (w *rewind) selectCheckpoints() error {
 		call := r.currentCall(name)
 		_, isPending := r.Calls[call]
 		if w.history.Get(call) == nil && (!isPending || !isWaitName(call)) || call == r.currentCall(w.from.Name) {
-			return invalid("except", fmt.Sprintf("must name a checkpoint other than the target, or a pending wait, got %q", shorten(name, maxNameBytes)))
+			return invalid("except", fmt.Sprintf("must name another checkpoint or a pending wait, got %q", shorten(name, maxNameBytes)))
 		}
 		w.isExcepted = withKey(w.isExcepted, call, true)
 	}
