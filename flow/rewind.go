@@ -25,7 +25,7 @@ import (
 // checkpoint, repeating the call changes nothing, so repeat it after an error of the database.
 //
 // Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, if an
-// action might be repeated or left open, or if from or a later call has returned ErrCancelled.
+// action might be repeated or left open, or if the run has received ErrCancelled and would repeat more than its last step.
 // Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.
 // Returns ErrInvalid if an argument is invalid, id belongs to a schedule, or ctx has an open transaction.
 func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) error {
@@ -62,7 +62,7 @@ func (w *rewind) plan(ctx context.Context) error {
 	}
 	w.apply = w.copyAndSwitch
 	w.describe() // an exception can avoid the refusals below, so the operator needs the preview with them
-	return cmp.Or(w.checkDroppedActions(), w.checkChildren(), w.selectSignals())
+	return cmp.Or(w.checkCancellation(), w.checkDroppedActions(), w.checkMaps(), w.checkChildren(), w.selectSignals())
 }
 
 // planRepeat finishes the deletions of the latest rewind. No commit follows, so it confirms that the history was not being deleted.
@@ -96,9 +96,6 @@ func (w *rewind) selectCheckpoints() error {
 	}
 	w.kept = new(runlog.History)
 	for _, cp := range w.stored {
-		if cp.Kind == runlog.KindCancelled && cp.Seq >= w.from.Seq { // the replay might ship a cancelled order, or never reach its refund
-			return refuse("%q has received the run's cancellation; rewind to a later checkpoint, or start a new run", cp.Name)
-		}
 		call, decisive := r.currentCall(cp.Name), cp
 		// A child reports once, so its result stays with its start. An action's record goes with its outcome, or the action would be open.
 		if isChildResult(cp.Name) || cp.Kind == runlog.KindAction && call != r.currentCall(w.from.Name) {
@@ -118,37 +115,6 @@ func isChildResult(name string) bool { return runformat.ParseCall(name).Kind == 
 func isWaitName(name string) bool {
 	kind := runformat.ParseCall(name).Kind
 	return kind == runformat.SleepKind || kind == runformat.SignalKind || kind == runformat.SelectKind
-}
-
-// checkActionStates refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
-func (w *rewind) checkActionStates() error {
-	r := w.run
-	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
-		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
-		switch isOpen := action.State == runformat.ActionOpen; {
-		case r.IsUndoing(), action.State == runformat.ActionUndone:
-			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and start a new run", r.ID)
-		case isOpen && runformat.IsFinished(r.Status) && (r.Status != runformat.Done || w.history.Get(step) == nil):
-			return refuse("run %q has ended with the action %q open, and may have begun its undo; check that, and start a new run", r.ID, step)
-		case w.history.Get(step) == nil:
-			return refuse("the action %q has no outcome; resolve it first, or let it finish", step)
-		}
-	}
-	return nil
-}
-
-// checkDroppedActions refuses to forget an action's effect. A resolved action may be the target, so that a wrong result can be replaced.
-func (w *rewind) checkDroppedActions() error {
-	for _, cp := range w.dropped {
-		if cp.Kind == runlog.KindKeep || isSuccessfulAction(cp) && (cp != w.from || !cp.Resolved) {
-			return refuse("%q records an action's effect, and cannot be dropped; keep it as an exception, or rewind to a later checkpoint", cp.Name)
-		}
-	}
-	return nil
-}
-
-func isSuccessfulAction(cp *checkpoint) bool {
-	return cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult
 }
 
 func (w *rewind) selectSignals() error {

@@ -112,7 +112,7 @@ func (r *sagaRecord) checkKeptCheckpoints(w acceptedRewind) {
 		case cp.Kind == "action" && nameOfCall(cp.Name) != nameOfCall(w.Call):
 			r.reportIf(isKept != hasOutcome, "%s was separated from its outcome", cp.Name)
 		case isKept:
-			r.reportIf(!isEarlier && !isExcepted, "%s was not dropped", cp.Name)
+			r.reportIf(!isEarlier && !isExcepted && !r.mayGetLateWrites, "%s was not dropped", cp.Name)
 			r.reportIf(copied.Kind != cp.Kind || copied.Error != cp.Error || !copied.At.Equal(cp.At), "%s has changed", cp.Name)
 		default: // a former lease holder can give an earlier checkpoint the sequence number of the target
 			r.reportIf(isExcepted || cp.Kind == "keep" || isEarlier && !r.mayGetLateWrites, "%s was dropped", cp.Name)
@@ -143,8 +143,8 @@ func (r *sagaRecord) recordRewoundSteps(w acceptedRewind, before, after *flow.De
 	for _, cp := range before.Checkpoints {
 		_, isKept := findCheckpoint(after, cp.Name)
 		if isStepCall(cp.Name) {
-			isListed := w.announces(r.id, cp.Name) // a dropped step that is not listed must be cancelled again
-			r.reportIf(isKept == isListed && (isKept || cp.Kind != "cancelled"), "kept is %t for %s, unlike in the preview", isKept, cp.Name)
+			isListed := w.announces(r.id, cp.Name)
+			r.reportIf(isKept == isListed, "kept is %t for %s, unlike in the preview", isKept, cp.Name)
 			l.finalCalls[cp.Name], l.droppedCalls[cp.Name] = !isListed, isListed
 		}
 		step := nameOfCall(cp.Name)

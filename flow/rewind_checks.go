@@ -1,0 +1,64 @@
+package flow
+
+import (
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
+)
+
+// checkActionStates refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
+func (w *rewind) checkActionStates() error {
+	r := w.run
+	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
+		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
+		switch isOpen := action.State == runformat.ActionOpen; {
+		case r.IsUndoing(), action.State == runformat.ActionUndone:
+			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and start a new run", r.ID)
+		case isOpen && runformat.IsFinished(r.Status) && (r.Status != runformat.Done || w.history.Get(step) == nil):
+			return refuse("run %q has ended with the action %q open, and may have begun its undo; check that, and start a new run", r.ID, step)
+		case w.history.Get(step) == nil:
+			return refuse("the action %q has no outcome; resolve it first, or let it finish", step)
+		}
+	}
+	return nil
+}
+
+// checkCancellation lets a run that has received ErrCancelled drop only its last step, or one that was resolved. Sequence numbers do not
+// show where a Map or Child.Wait received it, and a replay from before that point might ship the order, or never reach its refund.
+func (w *rewind) checkCancellation() error {
+	hasReceived := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return cp.Kind == runlog.KindCancelled })
+	for _, state := range w.run.Maps {
+		hasReceived = hasReceived || state.Cancelled
+	}
+	dropsOneStep := len(w.dropped) == 1 && isStepName(w.from.Name) && w.from.Kind != runlog.KindCancelled
+	if !hasReceived || dropsOneStep && (w.from.Resolved || len(w.args.Except) == 0) {
+		return nil
+	}
+	return refuse("run %q has received its cancellation; rewind only its last step, or a resolved step with all later checkpoints "+
+		"as exceptions, or start a new run", w.run.ID)
+}
+
+// checkMaps refuses to keep an item's checkpoint without that of its Map. An enclosing Map would not know that it has begun the item.
+func (w *rewind) checkMaps() error {
+	for _, cp := range w.stored {
+		if cp.MapName != "" && w.kept.Get(cp.Name) != nil && w.kept.Get(cp.MapName) == nil {
+			return refuse("%q belongs to %q; keep that as an exception too, or rewind to a later checkpoint", cp.Name, cp.MapName)
+		}
+	}
+	return nil
+}
+
+// checkDroppedActions refuses to forget an action's effect. A resolved action may be the target, so that a wrong result can be replaced.
+func (w *rewind) checkDroppedActions() error {
+	for _, cp := range w.dropped {
+		if cp.Kind == runlog.KindKeep || isSuccessfulAction(cp) && (cp != w.from || !cp.Resolved) {
+			return refuse("%q records an action's effect, and cannot be dropped; keep it as an exception, or rewind to a later checkpoint", cp.Name)
+		}
+	}
+	return nil
+}
+
+func isSuccessfulAction(cp *checkpoint) bool {
+	return cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult
+}
