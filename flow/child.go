@@ -67,7 +67,7 @@ func startOrReplayChild[In, Out any](
 		if o != nil {
 			started.Data.JSON = attachedChildMarker
 		}
-		started = c.storeCheckpoint(started)
+		started = c.storeCheckpoint(c.addOrigin(started))
 	default:
 		input, err := encodeInput[In](w.engine, id, in)
 		c.blockIfInvalid(caller, err)

@@ -234,8 +234,8 @@ func (c *Context) addOrigin(cp *checkpoint) *checkpoint {
 	if a := c.activation; a.event.Attempt > 1 {
 		a.locked(func() { cp.Recovered = !a.calls.hasNewCheckpoint })
 	}
-	cp.Branch = string(c.path)
-	return c.mapItem.addBegunCount(cp)
+	cp.Origin = c.origin()
+	return cp
 }
 
 // storeCheckpoint inserts the checkpoint of the current call and returns it. If another process was first, its checkpoint is returned.

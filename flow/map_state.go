@@ -72,12 +72,13 @@ func (m mapStates) applyLocked(r *run) {
 	}
 }
 
-// addBegunCount notes in a checkpoint of the item how many items have begun. i may be nil.
-func (i *mapItem) addBegunCount(cp *checkpoint) *checkpoint {
-	if i != nil {
-		cp.MapName, cp.BegunItems = i.owner.name, int(i.owner.begunInThisActivation.Load())
+// origin returns the place of the current call. In a Map, it includes how many items have begun.
+func (c *Context) origin() runformat.Origin {
+	o := runformat.Origin{Branch: string(c.path)}
+	if i := c.mapItem; i != nil {
+		o.MapName, o.BegunItems = i.owner.name, int(i.owner.begunInThisActivation.Load())
 	}
-	return cp
+	return o
 }
 
 // checkLeaseOncePerMapItem checks the lease before an item's first side effect, and stores the Map's limit if a deploy raised it. Otherwise

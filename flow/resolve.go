@@ -30,7 +30,7 @@ func (e *Engine) ResolveStep(ctx context.Context, id, call string, result any, f
 func (p *repair) planResolve() error {
 	r, name := p.run, p.run.currentCall(p.args.Call)
 	state, isPending := p.pendingStep(name)
-	cp := &checkpoint{Name: name, Attempts: max(state.Attempts, 1), Role: state.Role, Branch: state.Branch, Resolved: true}
+	cp := &checkpoint{Name: name, Attempts: max(state.Attempts, 1), Role: state.Role, Origin: state.Origin, Resolved: true}
 	cp.At, cp.Seq = p.now(), p.history.LastSeq+1
 	cp.Duration = max(cp.At.Sub(cmp.Or(state.Since, cp.At)), 0)
 	if err := p.setOutcome(cp); err != nil {

@@ -11,7 +11,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
 		a.attempts.noteFailingStep(s)
 	}
-	if s.state.Role, s.state.Branch = s.role, string(c.path); s.state.MustResolve {
+	if s.state.Role, s.state.Origin = s.role, c.origin(); s.state.MustResolve {
 		a.calls.setPending(s.checkpointName, s.state)
 		c.stopIf(bugf("a rewind has dropped the resolved result of the action %q; pause the run, and resolve it again", s.checkpointName))
 	}
@@ -69,7 +69,7 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	call := a.calls.byName[s.checkpointName]
-	call.Since, call.Interrupted, call.Role, call.Branch = s.state.Since, s.state.Interrupted, s.role, s.state.Branch
+	call.Since, call.Interrupted, call.Role, call.Origin = s.state.Since, s.state.Interrupted, s.role, s.state.Origin
 	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // a crashed process may have completed the step without storing it
 		call.Interrupted = true
 		a.clean.notePossibleCrashedAttemptLocked()

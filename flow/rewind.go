@@ -166,7 +166,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	maps.DeleteFunc(r.Maps, func(name string, _ runformat.MapState) bool { return w.kept.Get(name) == nil })
 	maps.DeleteFunc(r.Calls, func(name string, call callState) bool { return !w.isExcepted[name] && !call.Cancelled })
 	if from := w.from; isStepName(from.Name) {
-		state := callState{Since: w.now(), Pending: true, Role: from.Role, Branch: from.Branch, MustResolve: isSuccessfulAction(from)}
+		state := callState{Since: w.now(), Pending: true, Role: from.Role, Origin: from.Origin, MustResolve: isSuccessfulAction(from)}
 		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}

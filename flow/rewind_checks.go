@@ -32,11 +32,12 @@ func (w *rewind) checkCancellation() error {
 		hasReceived = hasReceived || state.Cancelled
 	}
 	dropsOneStep := len(w.dropped) == 1 && isStepName(w.from.Name) && w.from.Kind != runlog.KindCancelled
-	if !hasReceived || dropsOneStep && (w.from.Resolved || len(w.args.Except) == 0) {
+	isLastCall := len(w.args.Except)+len(w.run.unfinishedCalls(w.history)) == 0
+	if !hasReceived || dropsOneStep && (w.from.Resolved || isLastCall) {
 		return nil
 	}
-	return refuse("run %q has received its cancellation; rewind only its last step, or a resolved step with all later checkpoints "+
-		"as exceptions, or start a new run", w.run.ID)
+	return refuse("run %q has received its cancellation; rewind only its last step while no call is pending, "+
+		"or a resolved step with all later checkpoints as exceptions, or start a new run", w.run.ID)
 }
 
 // checkMaps refuses to keep an item's checkpoint without that of its Map. An enclosing Map would not know that it has begun the item.

@@ -38,7 +38,7 @@ func (w *rewind) describe() {
 	}
 	for _, name := range r.unfinishedCalls(w.history) {
 		if call := r.Calls[name]; isStepName(name) && !call.Cancelled {
-			add(begunSteps, name, false, w.marksOf(&checkpoint{Name: name, Role: call.Role, Branch: call.Branch})...)
+			add(begunSteps, name, false, w.marksOf(&checkpoint{Name: name, Role: call.Role, Origin: call.Origin})...)
 		} else if isWaitName(name) && call.Select == "" && !w.isExcepted[name] {
 			add(restartedCalls, name, true)
 		}

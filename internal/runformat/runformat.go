@@ -152,8 +152,15 @@ type CallState struct {
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
 	Role        StepRole  `json:"role,omitempty"`
-	Branch      string    `json:"branch,omitempty"`       // of a step; see branchPath
 	MustResolve bool      `json:"must_resolve,omitempty"` // Rewind has dropped the action's resolved result, so an attempt could repeat it
+	Origin                // set only for a step, whose checkpoint ResolveStep may store
+}
+
+// Origin says where the workflow function has made a call.
+type Origin struct {
+	Branch     string `json:"branch,omitempty"` // see branchPath; empty in earlier releases
+	MapName    string `json:"map,omitempty"`    // of the innermost Map to which the call belongs, or empty
+	BegunItems int    `json:"begun,omitempty"`  // of that Map
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.

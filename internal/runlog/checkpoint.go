@@ -63,18 +63,16 @@ func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 type Checkpoint struct {
 	Name, Kind, Message string
 	Data                runformat.Payload
-	Signal              int64  // the number of the signal that the call consumed
-	StreamAttempt       int64  // the Item.Attempt of the items that belong to this outcome; 0 if there are none
-	MapName             string // of the innermost Map to which the call belongs, or empty
-	BegunItems          int    // of that Map
+	Signal              int64 // the number of the signal that the call consumed
+	StreamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
 	At                  time.Time
 	Duration            time.Duration
 	Role                runformat.StepRole // empty unless the call is a step
 	Action              string             // for KindAction, the registered name
 	KeptSteps           []string           // for KindKeep, the decoded Data
-	Branch              string             // the call's branch; empty for the function itself, and in earlier releases
 	Resolved, Recovered bool               // as in flow.Checkpoint
+	runformat.Origin
 }
 
 // StartedChild returns the run ID of a child, if cp records its successful start.

@@ -72,3 +72,30 @@ func TestRewindKeepsAnItemOnlyWithItsMap(t *testing.T) {
 		s.requireCheckpoints("map m", "step x")
 	})
 }
+
+func TestRewindOfACancelledRunCannotGoBackStepByStep(t *testing.T) {
+	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
+		s.begin(func(c *flow.Context) error { _ = awaitParcel(c); return nil }, s.step("a"), s.step("b"))
+		s.cancel()
+		s.rewind("step b")
+		s.requireRewindRefused("step a", "has received its cancellation")
+	})
+}
+
+func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		s.loseReplies("y")
+		s.begin(func(c *flow.Context) error {
+			_, err := flow.Map(c, "m", []string{"x", "y"}, 1, func(c *flow.Context, _ int, item string) (int, error) {
+				return 0, s.payment(item)(c)
+			})
+			return err
+		})
+		s.resolve("step y", nil, nil)
+		s.rewind("step x", "step y")
+		s.decline("x")
+		s.proceed()
+		s.requireStatus(s.e, "r", "FAILED")
+		require.Empty(t, s.describe(s.e, "r").UnreachedPayments)
+	})
+}
