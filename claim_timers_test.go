@@ -53,7 +53,7 @@ type carriedKey struct{}
 func newBacklog(t *testing.T, size int) *backlog {
 	return newBacklogIn(t, size, func(tb testing.TB) (*mongo.Client, string) {
 		return mongotest.Standalone(tb).IndexedDatabase(tb, "backlog", func(client *mongo.Client, database string) {
-			s, err := New(client, Config{Database: database})
+			s, err := New(client, Config{Database: database, OpTimeout: mongotest.Timeout})
 			require.NoError(tb, err)
 			require.NoError(tb, s.Setup(tb.Context()))
 		})

@@ -34,7 +34,7 @@ func (h *harness) withDefinitionIndex(t *testing.T) *bundle {
 	t.Helper()
 	plain, name := h.server.IndexedDatabase(t, "definitions", func(plain *mongo.Client, name string) {
 		h.shardExecutions(t, plain, name)
-		store, err := mongostore.New(h.client, mongostore.Config{Database: name, ClaimByDefinition: true})
+		store, err := mongostore.New(h.client, mongostore.Config{Database: name, ClaimByDefinition: true, OpTimeout: mongotest.Timeout})
 		require.NoError(t, err)
 		require.NoError(t, store.Setup(t.Context()))
 	})
