@@ -46,10 +46,8 @@ type rewind struct {
 
 func (w *rewind) plan(ctx context.Context) error {
 	w.args.Except = slices.Compact(slices.Sorted(slices.Values(w.args.Except)))
-	w.from = w.history.Get(w.args.Call)
-	latest := w.history.Get(w.run.currentCall(w.args.Call))
-	if latest != nil && isStepName(w.args.Call) && (w.from == nil || latest.Resolved) {
-		w.from = latest // after Resume, the step has another name
+	if w.from = w.history.Get(w.args.Call); w.from == nil && isStepName(w.args.Call) { // after Resume, the step has another name
+		w.from = w.history.Get(w.run.currentCall(w.args.Call))
 	}
 	if last := w.run.CurrentRewind(); w.from == nil && last.From != "" && last.From == w.args.Call {
 		return w.planRepeat(ctx, last)

@@ -42,7 +42,11 @@ func (w *rewind) checkCancellation() error {
 
 // checkMaps refuses to keep an item's checkpoint without that of its Map. An enclosing Map would not know that it has begun the item.
 func (w *rewind) checkMaps() error {
+	hasMap := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return runformat.ParseCall(cp.Name).Kind == runformat.MapKind })
 	for _, cp := range w.stored {
+		if hasMap && w.isExcepted[cp.Name] && cp.Resolved && cp.Role == "" && cp.MapName == "" {
+			return refuse("an earlier release began %q, so its place in a Map is unknown; rewind to a later checkpoint, or start a new run", cp.Name)
+		}
 		if cp.MapName != "" && w.kept.Get(cp.Name) != nil && w.kept.Get(cp.MapName) == nil {
 			return refuse("%q belongs to %q; keep that as an exception too, or rewind to a later checkpoint", cp.Name, cp.MapName)
 		}

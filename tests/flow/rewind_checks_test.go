@@ -99,3 +99,34 @@ func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
 		require.Empty(t, s.describe(s.e, "r").UnreachedPayments)
 	})
 }
+
+func TestRewindRefusesToKeepAResolvedItemOfAnEarlierRelease(t *testing.T) {
+	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
+		s.loseReplies("y")
+		s.begin(func(c *flow.Context) error {
+			_, err := flow.Map(c, "m", []string{"x", "y"}, 1, func(c *flow.Context, _ int, item string) (int, error) {
+				return 0, s.payment(item)(c)
+			})
+			return err
+		})
+		patchSnapshot(s.fixture, s.e, "r", func(run map[string]any) {
+			run["calls"] = map[string]any{"step y": map[string]any{"attempts": 1, "pending": true}}
+		})
+		s.resolve("step y", nil, nil)
+		s.requireRefusal(s.tryRewind("step x", "step y"), "an earlier release began")
+	})
+}
+
+func TestRewindToAResumedAndResolvedStepCanBeRepeated(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		s.decline("a")
+		s.begin(s.request("a"))
+		s.replies.Clear()
+		s.loseReplies("a")
+		require.NoError(t, s.e.Resume(s.ctx(), "r"))
+		s.drain(s.e)
+		s.resolve("step a", nil, nil)
+		s.rewind("step a")
+		s.requireUnchangedBy(func() { s.rewind("step a") })
+	})
+}
