@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -184,14 +183,15 @@ var outcomeUnknownTests = serverTests{
 				require.NoError(t, err)
 				cached := newOrder("o")
 				cached.Version = 1
-				var updates atomic.Int64
+				require.Zero(t, b.proxy.Seen("update"))
 				ctx, expire := mongotest.ManualDeadline(t)
 				b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 					if m.Command == "update" {
-						updates.Add(1)
 						return mongotest.Cut
 					}
-					if m.Command == "find" && updates.Load() >= 2 {
+					// Count requests, because a read can overtake a slow reply. A commit that has found its write
+					// sends no further read, so its deadline would never expire.
+					if m.Command == "find" && b.proxy.Seen("update") >= 2 {
 						expire()
 						return mongotest.Cut
 					}
