@@ -59,6 +59,26 @@ func TestRewindRefusesAnUnfinishedDescendantInAnyQueue(t *testing.T) {
 	})
 }
 
+func TestRewindRefusesATerminatedDescendantThatIsStillInAStep(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		e, gpu := s.newEngine(), s.engine(flow.Options{Queue: "gpu"})
+		pass, reached, open := newGate(s.fixture)
+		s.replies.Store("x", func() error { pass(); return nil })
+		s.beginOn(e, s.step("a"), s.child(gpu, "c", s.request("x")))
+		drained := s.drainAside(gpu)
+		s.awaitClosed(reached)
+		require.NoError(t, gpu.Terminate(s.ctx(), "c", "stuck"))
+		s.requireStatus(gpu, "c", "FAILED")
+		s.requireRewindRefused("step a", `"c" has not finished`)
+
+		open()
+		s.awaitClosed(drained)
+		s.rewind("step a")
+		_, err := gpu.Describe(s.ctx(), "c")
+		require.ErrorIs(t, err, mongostore.ErrNotFound)
+	})
+}
+
 func TestRewindKeepsTheResultOfAChildThatFinishedAfterTheTarget(t *testing.T) {
 	rewindCases(t, map[string]bool{"Reported": true, "NotYetReported": false}, func(t *testing.T, s *rewindSaga, isReported bool) {
 		e := s.newEngine()
