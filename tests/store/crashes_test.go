@@ -82,11 +82,16 @@ var crashTests = tests{
 // requireUnstartedNotCharged crashes a relay that holds prefetched leases. Their entries must then
 // survive maxAttempts-1 errors.
 func requireUnstartedNotCharged(t *testing.T, b *bundle, maxAttempts int) {
-	ids := numberedIDs("o-", 16)
-	b.enqueue(t, emitN(1), ids...)
-	m, slow := b.newCrashableStore(t), newSlowdown()
-	slow.BeforeBlocking = m.Crash
-	require.True(t, b.drainUntilCrash(t, m, slow.relay(t, m.Store, mongostore.RelayConfig{MaxAttempts: maxAttempts, StopTimeout: time.Millisecond})))
+	cfg, m := mongostore.RelayConfig{MaxAttempts: maxAttempts, StopTimeout: time.Millisecond}, b.newCrashableStore(t)
+	var ids []string
+	var slow *slowdown
+	for round, hasCrashed := 0, false; !hasCrashed; round++ { // on a busy machine, handlers can seem too slow for prefetching
+		require.Less(t, round, 20, "the relay never prefetched")
+		ids, slow = numberedIDs(fmt.Sprintf("round%d-", round), 16), newSlowdown()
+		b.enqueue(t, emitN(1), ids...)
+		slow.BeforeBlocking = m.Crash
+		hasCrashed = b.drainUntilCrash(t, m, slow.relay(t, m.Store, cfg))
+	}
 
 	var calls, delivered callLog
 	r := newRelay(t, b.store, mongostore.RelayConfig{MaxAttempts: maxAttempts}, func(ctx context.Context, e mongostore.Entry) error {
