@@ -184,15 +184,17 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	p.running = slices.Delete(p.running, i, i+1)
 	p.prefetchLimit = min(p.prefetchLimit+1, 2*p.maxClaimSize)
 	p.forecast.recordWorkDuration(now.Sub(t.startedAt))
-	if p.crashSuspects.addBusyWorkers(-1); t.isSuspectedOfCrashing() {
-		p.crashSuspects.removeCrashSuspect(now, &t.Item)
-	}
+	p.crashSuspects.addBusyWorkers(-1)
 }
 
 // untrackTask removes a task from the counts of held leases, after its lease is finished or released.
 func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
 		p.adjustCountOfLeasesForRetries(now, -1)
+	}
+	// A suspect keeps its place until its result is stored. Otherwise a crash of the next suspect would count against it too.
+	if t.isSuspectedOfCrashing() {
+		p.crashSuspects.removeCrashSuspect(now, &t.Item)
 	}
 }
 

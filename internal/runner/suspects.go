@@ -72,7 +72,7 @@ func (s *Suspects) pauseWorkToIsolateCrashSuspect(now time.Time, leaseFor time.D
 	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
 }
 
-// removeCrashSuspect frees the place that tryReserveSlotForCrashRetry gave to an item, so that other work can start.
+// removeCrashSuspect frees the place that tryReserveSlotForCrashRetry gave to an item, if any, so that other work can start.
 func (s *Suspects) removeCrashSuspect(now time.Time, item *Item) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,6 +1,7 @@
 package store_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
@@ -35,18 +37,9 @@ var crashTests = tests{
 
 	"JobsRunConcurrentlyAfterTwoCrashesAndDoNotBlockNewJob": func(t *testing.T, b *bundle) {
 		const jobs = 20
-		cfg := mongostore.RelayConfig{Workers: 32, StopTimeout: time.Millisecond}
 		b.enqueue(t, emitN(1), numberedIDs("o-", jobs)...)
 		for range 2 {
-			m := b.newCrashableStore(t)
-			var started atomic.Int64
-			require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
-				if started.Add(1) == jobs {
-					m.Crash()
-				}
-				<-t.Context().Done()
-				return nil
-			})))
+			b.crashDuringJobs(t, jobs, mongostore.RelayConfig{Workers: 32})
 		}
 		handle, started := blockingHandler(t)
 		startRelay(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 32}, handle))
@@ -57,6 +50,31 @@ var crashTests = tests{
 		for id := ""; id != "new"; {
 			id = ownerOf(mongotest.Receive(t, started, "the new job"))
 		}
+	},
+
+	// Otherwise a crash in the next attempt would dead-letter an entry that was delivered.
+	"LastAttemptRunsAloneUntilItsResultIsStored": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "waits for a delayed write")
+		cfg := mongostore.RelayConfig{Workers: 2, MaxAttempts: 2}
+		b.enqueue(t, emitN(1), "suspect-1", "suspect-2")
+		b.crashDuringJobs(t, 2, cfg)
+
+		proxied := b.withProxy(t)
+		var delivered callLog
+		proxied.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if ids := delivered.owners(); len(ids) > 0 && bytes.Contains(m.Request, []byte(ids[0])) {
+				return mongotest.Delay(300 * time.Millisecond)
+			}
+			return mongotest.Pass
+		})
+		require.Equal(t, 2, drain(t, newRelay(t, proxied.store, cfg, func(ctx context.Context, e mongostore.Entry) error {
+			for _, id := range delivered.owners() {
+				if in, err := b.store.Inspect(ctx, id); assertNoError(t, err) {
+					assert.Empty(t, in.Outbox, "the earlier attempt's event is acked")
+				}
+			}
+			return delivered.accept(ctx, e)
+		})))
 	},
 
 	"AtMostASecondOfCompletedWorkIsRepeated": func(t *testing.T, b *bundle) {
@@ -77,6 +95,21 @@ var crashTests = tests{
 		require.GreaterOrEqual(t, repeated, 0)
 		require.LessOrEqual(t, repeated, 5)
 	},
+}
+
+// crashDuringJobs crashes a relay once the given number of handlers are running.
+func (b *bundle) crashDuringJobs(t *testing.T, jobs int64, cfg mongostore.RelayConfig) {
+	t.Helper()
+	cfg.StopTimeout = time.Millisecond
+	m := b.newCrashableStore(t)
+	var started atomic.Int64
+	require.True(t, b.drainUntilCrash(t, m, newRelay(t, m.Store, cfg, func(context.Context, mongostore.Entry) error {
+		if started.Add(1) == jobs {
+			m.Crash()
+		}
+		<-t.Context().Done()
+		return nil
+	})))
 }
 
 // requireUnstartedNotCharged crashes a relay that holds prefetched leases. Their entries must then
