@@ -126,6 +126,9 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 	if item.Retry && d.handlerCallCount == 0 && d.failingSince.IsZero() && !sub.retryPolicy.StoresEveryStart {
 		item.Crashes = 1 // an earlier attempt stored no result, so assume that it crashed the process
 	}
+	if sub.retryPolicy.Exhausted(d.handlerCallCount, d.consecutiveCrashes) {
+		item.Crashes = 0 // the handler will not run, so other work need not pause
+	}
 	return item
 }
 

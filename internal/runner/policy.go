@@ -158,7 +158,7 @@ func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
 	}
 	if t != nil {
 		t.startedAt, p.running = now, append(p.running, t)
-		p.crashSuspects.addBusyWorkers(1)
+		p.crashSuspects.addStartedLeases(1)
 	}
 	return t
 }
@@ -184,7 +184,6 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 	p.running = slices.Delete(p.running, i, i+1)
 	p.prefetchLimit = min(p.prefetchLimit+1, 2*p.maxClaimSize)
 	p.forecast.recordWorkDuration(now.Sub(t.startedAt))
-	p.crashSuspects.addBusyWorkers(-1)
 }
 
 // untrackTask removes a task from the counts of held leases, after its lease is finished or released.
@@ -192,7 +191,10 @@ func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
 		p.adjustCountOfLeasesForRetries(now, -1)
 	}
-	// A suspect keeps its place until its result is stored. Otherwise a crash of the next suspect would count against it too.
+	// Suspects wait for the end of a lease, not of its handler, because a crash also counts against work whose result is not stored.
+	if !t.startedAt.IsZero() {
+		p.crashSuspects.addStartedLeases(-1)
+	}
 	if t.isSuspectedOfCrashing() {
 		p.crashSuspects.removeCrashSuspect(now, &t.Item)
 	}
@@ -220,9 +222,8 @@ func (p *schedulingPolicy[T]) timeWhenAllWorkersCountAsStuck() time.Time {
 	return p.running[len(p.running)-1].startedAt.Add(p.forecast.meanTimePerLease + p.forecast.prefetchWindow())
 }
 
-func (p *schedulingPolicy[T]) takeUnstartedTasks(now time.Time) (unstarted []*leaseTask[T]) {
+func (p *schedulingPolicy[T]) takeUnstartedTasks() (unstarted []*leaseTask[T]) {
 	if unstarted, p.queue = p.queue, nil; p.taskAwaitingFinalAttempt != nil {
-		p.crashSuspects.removeCrashSuspect(now, &p.taskAwaitingFinalAttempt.Item)
 		unstarted, p.taskAwaitingFinalAttempt = append(unstarted, p.taskAwaitingFinalAttempt), nil
 	}
 	return unstarted

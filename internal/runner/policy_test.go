@@ -25,6 +25,21 @@ func TestPolicyInvariants(t *testing.T) {
 	}
 }
 
+// A crash in the last attempt would otherwise count against work that has already succeeded.
+func TestLastAttemptWaitsUntilEarlierLeasesAreFinished(t *testing.T) {
+	t.Parallel()
+	for name, item := range map[string]Item{"no suspect": {}, "suspect": {Crashes: 2}, "last attempt": {Crashes: 2, LastAttempt: true}} {
+		p, now := newSchedulingPolicy[int](Config{Workers: 8, LeaseFor: time.Minute, Suspects: new(Suspects)}), time.Unix(1e9, 0)
+		earlier, last := &leaseTask[int]{Item: item}, &leaseTask[int]{Item: Item{Crashes: 2, LastAttempt: true}}
+		p.enqueueClaimedTasks(now, now, Demand{}, []*leaseTask[int]{earlier, last})
+		require.Same(t, earlier, p.startNextTask(now), name)
+		p.completeTask(now, earlier)
+		require.Nil(t, p.startNextTask(now), name)
+		p.untrackTask(now, earlier)
+		require.Same(t, last, p.startNextTask(now), name)
+	}
+}
+
 type simulation struct {
 	t         *testing.T
 	seed      uint64

@@ -16,7 +16,7 @@ import (
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]crashSuspectConcurrencyLimit
-	busyWorkerCount      int // number of busy workers across all runners
+	startedLeaseCount    int // leases of all runners that have been started and are not yet finished
 	otherWorkPause       struct {
 		start, end time.Time     // when the latest pause of other work began and ends
 		spent      time.Duration // total duration of earlier pauses
@@ -82,10 +82,10 @@ func (s *Suspects) removeCrashSuspect(now time.Time, item *Item) {
 	delete(s.runningCrashSuspects, item)
 }
 
-func (s *Suspects) addBusyWorkers(change int) {
+func (s *Suspects) addStartedLeases(change int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.busyWorkerCount += change
+	s.startedLeaseCount += change
 }
 
 // isPausedToIsolateCrashSuspect reports whether work must wait so that a task that may crash the process can run alone.
@@ -96,10 +96,10 @@ func (s *Suspects) isPausedToIsolateCrashSuspect(now time.Time) bool {
 }
 
 // mayStartFinalAttempt reports whether a task that may have crashed the process can start its last attempt.
-// The task waits a while for all workers to become idle, so that another crash is not blamed on other work.
+// The task waits a while for all started leases to be finished, so that another crash is not blamed on other work.
 func (s *Suspects) mayStartFinalAttempt(now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// Other work is paused. Wait for busy workers for at most half of the pause, to leave time for the task.
-	return s.busyWorkerCount == 0 || now.Sub(s.otherWorkPause.start) >= s.otherWorkPause.end.Sub(now)
+	// Other work is paused. Wait for started leases for at most half of the pause, to leave time for the task.
+	return s.startedLeaseCount == 0 || now.Sub(s.otherWorkPause.start) >= s.otherWorkPause.end.Sub(now)
 }

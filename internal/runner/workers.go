@@ -75,7 +75,7 @@ func (st *activeRunner[T]) dispatchLeases() {
 func (st *activeRunner[T]) dispatchLeasesLocked(now time.Time, isWorker bool) (next *heldLease[T]) {
 	unstarted := st.policy.takeTasksQueuedTooLong(now)
 	if st.callerCtx.Err() != nil {
-		unstarted = append(unstarted, st.policy.takeUnstartedTasks(now)...)
+		unstarted = append(unstarted, st.policy.takeUnstartedTasks()...)
 	}
 	if len(unstarted) > 0 {
 		go st.releaseUnstartedLeases(unstarted)
@@ -129,6 +129,9 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	delete(st.heldLeases, held.sourceLease)
 	if st.heldLeasesByID[held.ID] == held {
 		delete(st.heldLeasesByID, held.ID)
+	}
+	if held.isSuspectedOfCrashing() || st.policy.taskAwaitingFinalAttempt != nil { // a suspect may have waited for this lease
+		st.dispatchLeasesLocked(now, false)
 	}
 	if due = due || held.newWorkNotifications > 0; due {
 		st.wakeLocked(held.ID)

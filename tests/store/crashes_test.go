@@ -75,6 +75,7 @@ var crashTests = tests{
 			}
 			return delivered.accept(ctx, e)
 		})))
+		require.Positive(t, proxied.proxy.Requests().Delayed)
 	},
 
 	"AtMostASecondOfCompletedWorkIsRepeated": func(t *testing.T, b *bundle) {
