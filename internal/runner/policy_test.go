@@ -98,11 +98,13 @@ func (s *simulation) checkInvariants() {
 	p, paused := s.p, s.p.crashSuspects.isPausedToIsolateCrashSuspect(s.now)
 	s.require(len(p.running) <= p.workerCount, "running tasks must not exceed the workers")
 	s.require(p.heldLeaseCount == len(s.claimedAt) && p.heldLeaseCount <= p.workerCount+2*p.maxClaimSize, "held leases are counted and bounded")
+	started := slices.DeleteFunc(slices.Concat(p.running, s.finishing), func(t *leaseTask[int]) bool { return t.startedAt.IsZero() })
+	s.require(p.crashSuspects.startedLeaseCount == len(started), "a started lease counts until it is finished")
 	if len(p.running) < p.workerCount && !paused {
 		s.require(!slices.ContainsFunc(p.queue, func(t *leaseTask[int]) bool { return !t.isSuspectedOfCrashing() }), "only suspects may be queued while a worker is idle")
 		s.require(p.heldLeaseCount > len(p.running) || p.computeAmountToClaim(s.now).Limit > 0, "an idle worker must cause demand")
 	}
-	suspects := slices.DeleteFunc(slices.Clone(p.running), func(t *leaseTask[int]) bool {
+	suspects := slices.DeleteFunc(started, func(t *leaseTask[int]) bool {
 		return !s.now.Before(p.crashSuspects.runningCrashSuspects[&t.Item].expiresAt) // not a suspect, or a suspect whose limit has expired
 	})
 	for _, t := range suspects {

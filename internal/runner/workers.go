@@ -130,7 +130,7 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	if st.heldLeasesByID[held.ID] == held {
 		delete(st.heldLeasesByID, held.ID)
 	}
-	if held.isSuspectedOfCrashing() || st.policy.taskAwaitingFinalAttempt != nil { // a suspect may have waited for this lease
+	if held.isSuspectedOfCrashing() || st.policy.taskAwaitingFinalAttempt != nil { // queued work may have waited for this lease
 		st.dispatchLeasesLocked(now, false)
 	}
 	if due = due || held.newWorkNotifications > 0; due {
