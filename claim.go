@@ -17,6 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/readahead"
+	"github.com/execstore/mongostore/internal/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
@@ -85,10 +86,12 @@ type claimRequest struct {
 	raisedMaxLeasesIfDocLocked int
 	firstAttemptsOnly          bool
 	queuePosition              *claimQueuePosition
-	isExhaustive               bool // an empty result must prove that nothing is due on any shard
+	bound                      *scanbound.Bound // relays only
+	isExhaustive               bool             // an empty result must prove that nothing is due on any shard
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
 	skippedShard      bool // set by the claim: a shard did not answer a query in time
+	usedBound         bool // set by the claim: a query omitted the executions below bound
 }
 
 func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.skippedShard }
@@ -204,7 +207,7 @@ type claimPageResult struct {
 
 // claimPageOfDueExecutions reads one page of due executions, and claims those that have pending entries.
 func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
-	docs, err := s.findDueExecutions(ctx, c, query)
+	docs, err := s.findDueExecutionsFromBound(ctx, c, query)
 	if query.Backwards {
 		slices.Reverse(docs)
 	}

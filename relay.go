@@ -18,6 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -150,6 +151,7 @@ type Relay struct {
 	runner                     *runner.Runner[*Lease]
 	leaseFinisher              leaseFinisher
 	queuePositions             struct{ all, firstAttempts claimQueuePosition }
+	bound                      scanbound.Bound
 	deliveredCount             atomic.Int64
 	pollIntervalWhileListening time.Duration // poll interval while the relay is listening for notifications from other processes
 }
@@ -440,6 +442,7 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 		r.runner.WakeAt(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		return false
 	}
+	r.bound.Include(document.Time(due))
 	r.runner.Wake(id)
 	return true
 }
@@ -461,7 +464,8 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 		return interval
 	}
 	now := r.store.now()
-	first, err := r.nextDueAt(ctx, math.Inf(-1))
+	from, _ := r.bound.Current()
+	first, err := r.nextDueAt(ctx, boundInSeconds(from))
 	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep
 	// the short interval while any execution is overdue.
 	if err == nil && first > now && r.store.notifier.IsListening() {

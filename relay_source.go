@@ -22,7 +22,7 @@ func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (leases []*Lease, more bool, err error) {
 	c := &claimRequest{
 		maxLeases: d.Limit, reserveWorkers: d.Reserve, firstAttemptsOnly: d.FirstAttempts,
-		queuePosition: &r.queuePositions.all, isExhaustive: d.Exhaustive,
+		queuePosition: &r.queuePositions.all, bound: &r.bound, isExhaustive: d.Exhaustive,
 	}
 	c.raisedMaxLeasesIfDocLocked = max(d.Limit, min(cmp.Or(r.cfg.Batch, defaultClaimLimit), defaultClaimLimit))
 	if d.FirstAttempts {
@@ -32,6 +32,7 @@ func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (lea
 		return nil, false, err
 	}
 	leases, err = r.store.claimWithRetry(withoutSession(ctx), c)
+	r.scheduleClaimBelowBound(c, d.IsDrain)
 	if c.skippedShard {
 		r.rateLimitedLog.Warn("mongostore: a shard did not answer in time; delivering the work on the other shards", "collection", r.store.executions.Name())
 	}
@@ -74,6 +75,7 @@ func (r relayLeaseSource) IsSharded() bool { return r.store.isSharded() }
 
 func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
 	sc := &leaseScope{store: r.store, schedulerJob: job, lease: l, startedAt: r.store.now()}
+	r.bound.CountLeases(1)
 	if l.handover != nil {
 		sc.executionAfterLastCommit = l.handover.executionForUpdate()
 		r.reportClaimed(l) // here, because the committer must not run RelayConfig.Observe
@@ -94,6 +96,7 @@ func (r relayLeaseSource) Release(ctx context.Context, leases []*Lease, done fun
 			if err != nil {
 				r.reportLeaseLost(l, err)
 			}
+			r.bound.Reset() // a released execution keeps its due time
 			done(l)
 		})
 	}

@@ -57,6 +57,7 @@ type Store struct {
 	rateLimitedLog      *slog.Logger    // for warnings that could occur on every commit
 	derived             derivedStores   // the stores that package flow has derived from this one
 	origin              queueOrigin
+	systemTime          func() time.Time // time.Now, except in tests of a relay's lower bound
 
 	// These fields are set only in a store that holds one queue of package flow's runs.
 	purgeHook           atomic.Pointer[hook.PurgeHook]
@@ -89,7 +90,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, client: client, executions: journaled.Collection(cfg.Prefix + "executions"), counters: journaled.Collection(cfg.Prefix + "counters"),
 		documentRules: cfg.documentRules(), rateLimitedLog: texts.RateLimited(cfg.Logger),
-		claims: claimState{opTimeout: cfg.OpTimeout, lockWait: maxTransactionLockWait},
+		claims: claimState{opTimeout: cfg.OpTimeout, lockWait: maxTransactionLockWait}, systemTime: time.Now,
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})

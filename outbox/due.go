@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/scanbound"
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
@@ -84,9 +85,9 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 	switch {
 	case c.demand.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
 	case err != nil || len(due) <= want || c.poller.skippedShard.Load(): // the scan failed, skipped a shard or reached the end, so the next one starts from the beginning
-		scan.setDueAtLowerBoundForNextScan(time.Time{})
+		scan.bound.Reset()
 	case skip == 0:
-		scan.setDueAtLowerBoundForNextScan(minTime(due[0].dueAt, now.Add(-scanStartSafetyMargin)))
+		scan.bound.Advance(due[0].dueAt)
 	}
 	return due[:min(len(due), want)], err
 }
@@ -153,9 +154,7 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 	}), err
 }
 
-// claimScanStartTimes keeps claims fast under load. Claims scan an index sorted by due time. Finished deliveries leave
-// deleted entries at its start, and MongoDB has to step over them for minutes. To skip those entries, this type remembers
-// for each set of handlers the due time at which a scan can start.
+// claimScanStartTimes remembers for each set of handlers the due time at which a scan can start.
 type claimScanStartTimes struct {
 	mu                sync.Mutex
 	stateByHandlerSet map[string]*claimScanState // keyed by the joined handler IDs
@@ -166,23 +165,13 @@ type claimScanStartTimes struct {
 type claimScanState struct {
 	deliverySelectionLock chan struct{} // semaphore held while a claim selects candidates
 	lockedDeliveries      lockedDeliveryTracker
+	bound                 scanbound.Bound
 
-	mu                            *sync.Mutex     // points to claimScanStartTimes.mu and guards the fields below
-	idsBeingLeased                map[string]bool // IDs of deliveries with a lease write in flight
-	scanStartDueAt                time.Time       // scans start at this due time because no delivery is due earlier; zero if unknown
-	earliestDueAtWrittenSinceScan time.Time       // earliest due time that this process has stored since the last scan began
-	lastFullScanAt                time.Time       // when a claim last scanned from the start of the index
-
-	currentMinuteStart                                         time.Time // start of the current one-minute window for counting the deliveries that claims select to lease
-	numSelectedToLeaseThisMinute, numSelectedToLeaseLastMinute int       // deliveries that claims selected in the current and the previous minute
+	mu             sync.Mutex
+	idsBeingLeased map[string]bool // IDs of deliveries with a lease write in flight
 }
 
-const (
-	fullIndexScanInterval            = time.Second // how often a claim scans from the index's start, where other processes may have added deliveries
-	scanStartSafetyMargin            = time.Second // a scan starts at least this long before the time of the previous scan, because a delivery may be committed after its due time
-	minClaimsPerMinuteForPartialScan = 1000        // below this rate, scans read the index from its start, because finished deliveries leave few deleted entries there
-	maxCachedScanStates              = 1000        // limits how many distinct sets of handlers are remembered
-)
+const maxCachedScanStates = 1000 // limits how many distinct sets of handlers are remembered
 
 func (f *claimScanStartTimes) stateForHandlers(handlers []string) *claimScanState {
 	f.mu.Lock()
@@ -193,7 +182,7 @@ func (f *claimScanStartTimes) stateForHandlers(handlers []string) *claimScanStat
 		if f.stateByHandlerSet == nil || len(f.stateByHandlerSet) == maxCachedScanStates {
 			f.stateByHandlerSet = map[string]*claimScanState{}
 		}
-		m = &claimScanState{deliverySelectionLock: make(chan struct{}, 1), mu: &f.mu, idsBeingLeased: map[string]bool{}}
+		m = &claimScanState{deliverySelectionLock: make(chan struct{}, 1), idsBeingLeased: map[string]bool{}}
 		f.stateByHandlerSet[key] = m
 	}
 	return m
@@ -204,28 +193,14 @@ func (f *claimScanStartTimes) stateForHandlers(handlers []string) *claimScanStat
 func (m *claimScanState) beginScan(wallTime, now time.Time) (reserved map[string]bool, from time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.earliestDueAtWrittenSinceScan = now
-	if wallTime.Sub(m.currentMinuteStart) >= time.Minute {
-		m.currentMinuteStart, m.numSelectedToLeaseThisMinute, m.numSelectedToLeaseLastMinute = wallTime, 0, m.numSelectedToLeaseThisMinute
-	}
-	if wallTime.Sub(m.lastFullScanAt) >= fullIndexScanInterval || max(m.numSelectedToLeaseThisMinute, m.numSelectedToLeaseLastMinute) < minClaimsPerMinuteForPartialScan {
-		m.lastFullScanAt, m.scanStartDueAt = wallTime, time.Time{}
-	}
-	return maps.Clone(m.idsBeingLeased), m.scanStartDueAt
-}
-
-// setDueAtLowerBoundForNextScan records the due time from which the next claim scans. Zero means the start of the index.
-func (m *claimScanState) setDueAtLowerBoundForNextScan(first time.Time) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.scanStartDueAt = minTime(first, m.earliestDueAtWrittenSinceScan)
+	return maps.Clone(m.idsBeingLeased), m.bound.BeginScan(wallTime, now)
 }
 
 // hideFromOtherClaims makes this process's other claims skip the given deliveries until unreserve is called.
 func (m *claimScanState) hideFromOtherClaims(candidates []storedDelivery) (unreserve func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.numSelectedToLeaseThisMinute += len(candidates)
+	m.bound.CountLeases(len(candidates))
 	for _, d := range candidates {
 		m.idsBeingLeased[d.id] = true
 	}
@@ -247,13 +222,10 @@ func (f *claimScanStartTimes) lowerScanStartToInclude(dues ...time.Time) {
 		return
 	}
 	first := slices.MinFunc(dues, time.Time.Compare)
-	if first.IsZero() {
-		first = time.UnixMilli(0) // no delivery is due before the epoch
-	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, m := range f.stateByHandlerSet {
-		m.scanStartDueAt, m.earliestDueAtWrittenSinceScan = minTime(m.scanStartDueAt, first), minTime(m.earliestDueAtWrittenSinceScan, first)
+		m.bound.Include(first)
 	}
 }
 

@@ -46,6 +46,7 @@ func filterByDefinitionIDs(definitions []string, conditions ...bson.E) bson.D {
 // DueRange selects which of the due executions, ordered by due_at, a claim reads.
 type DueRange struct {
 	From          float64  // lowest due_at to read; 0 means no lower bound
+	Floor         float64  // like From, but the claimer expects no work below it, so IsHead ignores it
 	Skip          int      // number of executions to skip
 	Backwards     bool     // read the highest due_at first
 	FirstAttempts bool     // exclude executions whose delivery is a retry
@@ -79,15 +80,15 @@ func dueIndexHint(definitions []string, ids IDRange) any {
 // skips the execution. Otherwise it is returned, so that the caller can postpone due_at and spare later
 // scans.
 func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
-	if dueRange.From > 0 {
-		return boundedDueQuery(now, definitions, dueRange, e("$gte", dueRange.From))
-	}
 	return boundedDueQuery(now, definitions, dueRange)
 }
 
-// boundedDueQuery is DueQuery with the given conditions on due_at in place of dueRange.From.
+// boundedDueQuery is DueQuery with further conditions on due_at.
 func boundedDueQuery(now float64, definitions []string, dueRange DueRange, conditions ...bson.E) Query {
 	bounds, order := append(bson.D{e("$lte", now)}, conditions...), 1
+	if from := max(dueRange.From, dueRange.Floor); from > 0 {
+		bounds = append(bounds, e("$gte", from))
+	}
 	if dueRange.Backwards {
 		order = -1
 	}

@@ -112,7 +112,7 @@ func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 		}
 		st.drainIDsFromWakeCalls()
 		busy := st.numHeldLeases() > 0
-		d.Exhaustive = !busy
+		d.IsDrain, d.Exhaustive = true, !busy
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
 			return err

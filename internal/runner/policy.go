@@ -19,6 +19,7 @@ type Item struct {
 type Demand struct {
 	Limit         int  // maximum number of leases
 	FirstAttempts bool // claim only work that has never been attempted
+	IsDrain       bool // no poll follows, so the claim must report more work if it has omitted any
 	Exhaustive    bool // a claim that finds nothing ends Drain, so it must not skip an unavailable shard
 
 	// Reserve keeps workers free for the n leases that the claim is about to take, and reports whether all can start at once.

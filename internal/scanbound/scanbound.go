@@ -1,0 +1,88 @@
+// Package scanbound keeps claims fast under sustained load.
+//
+// A claim scans an index that is sorted by due time. Finished work leaves deleted keys at the start of that index, and
+// the server steps over each of them until its next checkpoint. A busy claimer therefore starts its scans at a lower
+// bound. The bound expires every second, so that work which has appeared below it is found.
+package scanbound
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// MinLeasesPerMinute is the rate from which scans have a bound. Fewer deleted keys cost too little to delay any work.
+	MinLeasesPerMinute = 1000
+	// Lifetime is how long scans may omit the start of the index.
+	Lifetime = time.Second
+
+	margin = time.Second // a bound lies at least this far in the past, because work is committed after its due time
+)
+
+// Bound is the due time at which the scans of one claimer start. The zero time stands for the start of the index.
+// The zero value is ready for use. It is safe for concurrent use, but scans must not overlap.
+type Bound struct {
+	mu        sync.Mutex
+	from      time.Time
+	ceiling   time.Time // the highest bound that the current scan may set
+	expiresAt time.Time // by the system's clock, because a test's clock may stand still
+
+	minuteStart                        time.Time // by the system's clock
+	leasesThisMinute, leasesLastMinute int
+}
+
+// CountLeases records that the claimer has taken n leases, each of which will leave a deleted key.
+func (b *Bound) CountLeases(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.leasesThisMinute += n
+}
+
+// BeginScan returns the bound for a scan of the work that is due at now.
+func (b *Bound) BeginScan(systemTime, now time.Time) time.Time {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ceiling = now.Add(-margin)
+	if systemTime.Sub(b.minuteStart) >= time.Minute {
+		b.minuteStart, b.leasesThisMinute, b.leasesLastMinute = systemTime, 0, b.leasesThisMinute
+	}
+	if max(b.leasesThisMinute, b.leasesLastMinute) < MinLeasesPerMinute {
+		b.from, b.ceiling = time.Time{}, time.Time{}
+	}
+	if b.from.IsZero() || !systemTime.Before(b.expiresAt) {
+		b.from, b.expiresAt = time.Time{}, systemTime.Add(Lifetime)
+	}
+	return b.from
+}
+
+// Advance records that the current scan has found no work that is due before first. A scan that has skipped any work
+// above its bound must not call it.
+func (b *Bound) Advance(first time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.from = earlier(first, b.ceiling)
+}
+
+// Include makes the next scan find work with the given due time, even if the current scan has missed it.
+func (b *Bound) Include(due time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.from, b.ceiling = earlier(b.from, due), earlier(b.ceiling, due)
+}
+
+// Reset makes the next scan begin at the start of the index.
+func (b *Bound) Reset() { b.Include(time.Time{}) }
+
+// Current returns the bound, and when it expires by the system's clock.
+func (b *Bound) Current() (from, expiresAt time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.from, b.expiresAt
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
