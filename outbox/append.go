@@ -50,11 +50,16 @@ const (
 // Returns an error that matches both ErrTooLarge and ErrInvalid if an event exceeds 16 MiB minus 64 KiB, or
 // if handlers added by later calls use up those 64 KiB. Returns ErrNoTransactions on a standalone server.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
-	return s.appendMessages(ctx, msgs, s.cfg.StrictAppend)
+	return s.appendMessages(ctx, msgs, appendOptions{isStrict: s.cfg.StrictAppend})
 }
 
-// appendMessages implements Append. If strict is set, it rejects any duplicate ID with a different payload.
-func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool) error {
+type appendOptions struct {
+	isStrict  bool // reject any duplicate ID with a different payload
+	hasNewIDs bool // the IDs have just been generated, so plain inserts suffice, which cost less than upserts
+}
+
+// appendMessages implements Append.
+func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendOptions) error {
 	defer s.lockSession(ctx)()
 	inTxn, err := s.inTransaction(ctx)
 	if err == nil && !inTxn {
@@ -64,11 +69,14 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, strict bool)
 		return err
 	}
 	now := s.now()
-	entries, err := encodeMessages(msgs, now, strict)
+	entries, err := encodeMessages(msgs, now, opts.isStrict)
 	if err != nil {
 		return err
 	}
-	known, err := s.prefetchStoredEvents(ctx, entries)
+	known := handlerIDsByEventID{}
+	if !opts.hasNewIDs {
+		known, err = s.prefetchStoredEvents(ctx, entries)
+	}
 	for err == nil && len(entries) > 0 {
 		n := countMessagesFittingInBatch(entries)
 		err = s.appendBatch(ctx, entries[:n], known, now)

@@ -53,7 +53,7 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 			Headers: opts.Headers, Handlers: handlers, NotBefore: opts.NotBefore,
 		})
 	}
-	return b.store.Append(ctx, msgs...)
+	return b.store.appendMessages(ctx, msgs, appendOptions{isStrict: b.store.cfg.StrictAppend, hasNewIDs: opts.ID == ""})
 }
 
 func (b *Bus) subscribersOf(typ string) []string {
@@ -95,7 +95,7 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		const strict = true // the relay always resends the same payload, so a different payload means that two events share an ID
+		strict := appendOptions{isStrict: true} // the relay always resends the same payload, so a different payload means that two events share an ID
 		err := b.store.joinOrTransact(ctx, txnRetries{store: b.store, holdsWorker: true}, func(ctx context.Context) error {
 			return b.store.appendMessages(ctx, []Message{m}, strict)
 		})
