@@ -26,9 +26,15 @@ var ErrRejected = errors.New("the server rejected the command that concurrent ca
 // Updates is a Sender whose value says whether an update matched its document.
 type Updates struct{ Coll *mongox.DurableCollection }
 
+// Without a hint, the server plans each update, and may try an index on any other field of the filter.
+var (
+	idIndex     any = rawbson.MustMarshal(rawbson.Op("_id", 1))
+	hintIDIndex     = options.UpdateOne().SetHint(idIndex)
+)
+
 // SendOne implements Sender.
 func (s Updates) SendOne(ctx context.Context, u Update) (matched bool, err error) {
-	res, err := s.Coll.UpdateOne(ctx, u.Filter, u.Change)
+	res, err := s.Coll.UpdateOne(ctx, u.Filter, u.Change, hintIDIndex)
 	return err == nil && res.MatchedCount == 1, err
 }
 
@@ -57,7 +63,7 @@ func (u Update) toBulkWriteModel() mongo.WriteModel {
 	update = rawbson.AppendDocument(update, "$setOnInsert", func(dst []byte) []byte {
 		return bsoncore.AppendStringElement(dst, "_id", "")
 	})
-	return mongo.NewUpdateOneModel().SetFilter(u.Filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true)
+	return mongo.NewUpdateOneModel().SetFilter(u.Filter).SetUpdate(rawbson.EndDocument(update, start)).SetUpsert(true).SetHint(idIndex)
 }
 
 // splitUpdateReply turns the reply to a bulk write into one Result per update.
