@@ -286,6 +286,7 @@ func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) (claimable []claimableExecution, locked []string, err error) {
 	now := s.now()
 	var notDue []string
+	claimable = make([]claimableExecution, 0, len(docs))
 	seen := make(map[string]bool, len(docs))
 	for _, doc := range docs {
 		id, ok := doc.Lookup("_id").StringValueOK()
@@ -299,16 +300,15 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 			continue
 		}
 		seen[id] = true
-		stored := document.LeaseOf(doc)
+		lease := doc.Lookup("lease")
 		l, malformed := s.decodeLease(id, doc, now)
 		n := len(l.Outbox) + len(l.Spawns)
 		switch {
-		case stored.HasUntil && stored.Until > now, !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
+		case document.IsBlockingLease(lease, now), !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
 			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
 				(len(l.Timers) == 0 || l.observed.Timers != nil)
-			lease := doc.Lookup("lease")
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0})
 		}

@@ -94,11 +94,11 @@ func executionIDs(leases []*Lease) []string {
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
-		entries := document.EntrySet{MayMatchByCommit: s.claims.claimsMatchByCommit.isAllowed(now)}
+		entries := document.NewEntrySet(to-from, s.claims.claimsMatchByCommit.isAllowed(now))
 		for _, l := range read[from:to] {
 			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
 		}
-		return s.documentRules.FastClaim(&entries, now, params, token)
+		return s.documentRules.FastClaim(entries, now, params, token)
 	})
 	if err != nil {
 		return s.readBackLeases(ctx, read, token, params, err)
@@ -295,7 +295,7 @@ func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, par
 	var doc bson.Raw
 	err := s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
-			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields))
+			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields).SetHint(document.OnlyID))
 		return err
 	})
 	switch {

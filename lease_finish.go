@@ -196,8 +196,8 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 
 // buildFinishUpdate returns the filter and update that finish a group of leases, given by their indexes.
 func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUpdate, group []int, now float64) (filter bson.D, update any) {
-	acked := document.EntrySet{MayMatchByCommit: s.claims.completionsMatchByCommit.isAllowed(now)}
-	var tokens []string
+	acked := document.NewEntrySet(len(group), s.claims.completionsMatchByCommit.isAllowed(now))
+	tokens := make([]string, 0, len(group))
 	for _, i := range group {
 		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)
 		tokens = append(tokens, leases[i].Token)
@@ -208,9 +208,9 @@ func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUp
 		rules = rules.WithSplitLeases()
 	}
 	if finishUpdate.acksAllEntries {
-		return rules.AckAll(&acked, tokens)
+		return rules.AckAll(acked, tokens)
 	}
-	return document.HeldByAny(acked.IDs(), tokens), rules.FinishLease(&acked, finishUpdate.newLeaseExpr, now, finishUpdate.isRelease)
+	return document.HeldByAny(acked.IDs(), tokens), rules.FinishLease(acked, finishUpdate.newLeaseExpr, now, finishUpdate.isRelease)
 }
 
 // groupCompatibleUpdates groups the leases that one update statement can finish together, such as those that

@@ -330,6 +330,9 @@ func (r *Relay) reportClaimed(l *Lease) {
 }
 
 func (r *Relay) observeDelivery(what string, d entryDelivery, took time.Duration, err error) {
+	if r.cfg.Observe == nil { // EntryID would allocate
+		return
+	}
 	r.callObserver(RelayEvent{What: what, ID: d.entry.EntryID(), Handler: d.Kind.Name(), Key: d.executionID, Attempt: d.attemptNumber, Duration: took, Err: err})
 }
 

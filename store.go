@@ -131,7 +131,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 		SetReadPreference(readpref.Primary()).
 		SetReadConcern(readConcern(cfg)).
 		SetBSONOptions(&options.BSONOptions{UseJSONStructTags: true}).
-		SetRegistry(codec.Registry)
+		SetRegistry(codec.CommandRegistry)
 }
 
 // Close waits for the store's commands in flight, then disconnects the client if Connect opened it. A client

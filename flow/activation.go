@@ -63,6 +63,7 @@ func (a *activation) generationID() generationID { return a.initial.generationID
 
 // activate handles a wake event. An error makes the relay deliver the event again.
 func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) error {
+	wait.GrowStack()
 	a := e.newActivation(ctx)
 	e.activationsByRunID.Store(event.ExecutionID, a)
 	defer e.activationsByRunID.CompareAndDelete(event.ExecutionID, a)
@@ -197,8 +198,5 @@ const writeTimeoutWhenStopping = time.Second
 // WriteContext returns the ctx for storing an outcome. Unlike a.ctx, it survives a lost lease, and briefly outlasts StopTimeout, because
 // even a late outcome keeps the next activation from repeating the step. Config.OpTimeout still limits each database command.
 func (a *activation) WriteContext() (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(a.ctx))
-	untilStopped, release := wait.Detach(a.ctx)
-	stop := context.AfterFunc(untilStopped, func() { time.AfterFunc(writeTimeoutWhenStopping+a.extraWriteTime, cancel) })
-	return ctx, func() { stop(); release(); cancel() }
+	return wait.DetachWithGrace(a.ctx, writeTimeoutWhenStopping+a.extraWriteTime)
 }

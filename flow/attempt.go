@@ -10,6 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // attempt is one try of a step. The goroutine that calls the step's function fills it in.
@@ -121,7 +122,7 @@ var errNoResult = errors.New("the step did not return: it panicked, or Options.I
 
 // callThroughInterceptor calls the step through Options.Interceptor. Its error matters only if the attempt has no result.
 func (t *attempt) callThroughInterceptor() error {
-	growStack()
+	wait.GrowStack()
 	a := t.branch.activation
 	ctx := t.withStepID(a.ctx)
 	if t.isInterruptible() {

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
@@ -35,7 +36,7 @@ func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
 	var wg sync.WaitGroup
 	var returned bool
 	wg.Go(func() {
-		growStack()
+		wait.GrowStack()
 		returned = root.runBranch(func() { o = fn(root) })
 	})
 	wg.Wait()

@@ -6,16 +6,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 )
-
-// growStack makes the runtime enlarge a new goroutine's stack now, while there are few frames to copy. Otherwise the runtime would have to
-// copy the stack deep inside the codec, several times for each run.
-//
-//go:noinline
-func growStack() {
-	var frame [5 << 10]byte
-	runtime.KeepAlive(&frame)
-}
 
 const goexitMessage = "the workflow called runtime.Goexit"
 
@@ -25,7 +17,7 @@ func unwindingCause() string {
 	var pcs [64]uintptr
 	stack := pcs[:runtime.Callers(2, pcs[:])]
 	for i, pc := range stack {
-		switch runtime.FuncForPC(pc - 1).Name() {
+		switch callerName(pc) {
 		case "runtime.Goexit":
 			return goexitMessage
 		case "runtime.gopanic":
@@ -33,6 +25,18 @@ func unwindingCause() string {
 		}
 	}
 	return ""
+}
+
+// callerNames caches callerName, because every call of a workflow inspects its stack.
+var callerNames sync.Map
+
+func callerName(returnAddress uintptr) string {
+	name, ok := callerNames.Load(returnAddress)
+	if !ok {
+		name = runtime.FuncForPC(returnAddress - 1).Name()
+		callerNames.Store(returnAddress, name)
+	}
+	return name.(string)
 }
 
 func firstSiteOutsideRuntime(stack []uintptr) string {

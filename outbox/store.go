@@ -18,6 +18,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
@@ -97,7 +98,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		// that an event is missing needs a stronger read.
 		SetReadConcern(readconcern.Local()).
 		SetBSONOptions(&options.BSONOptions{}).
-		SetRegistry(bson.NewRegistry()))
+		SetRegistry(codec.WithoutInsertedIDs(bson.NewRegistry())))
 	return &Store{
 		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now, lateCleanupTimeout: abortWaitAfterCtxDone,
 		opTimeout: limit, commitWaitAfterCtxDone: maxCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,

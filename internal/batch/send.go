@@ -14,6 +14,7 @@ import (
 var errBatchExpired = errors.New("the command that concurrent calls share timed out")
 
 func (g *Group[Request, Value]) sendBatch() {
+	wait.GrowStack()
 	// Let runnable callers join the batch, such as those whose previous batch has just returned.
 	wait.ForBurst(g.QueueLen, maxBatchSize)
 	ctx, calls, overdueAfter := g.takeBatch()

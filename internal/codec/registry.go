@@ -16,6 +16,20 @@ import (
 // types such as big.Int and netip.Addr. Registry stores such values without loss or returns a dataLossError.
 var Registry = newRegistry()
 
+// CommandRegistry is Registry for the store's collection handles. It leaves the IDs in an insert's result nil.
+var CommandRegistry = WithoutInsertedIDs(newRegistry())
+
+// WithoutInsertedIDs keeps the driver from decoding the _id of each document that it inserts, which takes a third of
+// its time for a batch. A driver that decodes into another type than the one below is merely slower.
+func WithoutInsertedIDs(r *bson.Registry) *bson.Registry {
+	type insertedID = struct {
+		ID any `bson:"_id"`
+	}
+	skip := func(bson.DecodeContext, bson.ValueReader, reflect.Value) error { return nil }
+	r.RegisterTypeDecoder(reflect.TypeFor[insertedID](), bson.ValueDecoderFunc(skip))
+	return r
+}
+
 // dataLossError rejects a value that would not round-trip through BSON.
 type dataLossError struct {
 	reason string

@@ -126,7 +126,7 @@ func (t TiedQueries) IDs(limit int) Query {
 func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 	t.Page.IDs = IDRange{} // the IDs are already in the range
 	q := boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
-	return Query{Filter: append(AnyID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
+	return Query{Filter: append(AnyRawID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
 }
 
 // FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the

@@ -36,13 +36,21 @@ type EntrySet struct {
 	MayMatchByCommit bool
 
 	executionIDs []string
-	executions   []executionEntries
+	executions   []*executionEntries
 	indexByID    map[string]int
 }
 
 type executionEntries struct {
 	keys     []Key
 	observed Observed
+}
+
+// NewEntrySet returns an empty set with space for n executions.
+func NewEntrySet(n int, mayMatchByCommit bool) *EntrySet {
+	return &EntrySet{
+		MayMatchByCommit: mayMatchByCommit,
+		executionIDs:     make([]string, 0, n), executions: make([]*executionEntries, 0, n), indexByID: make(map[string]int, n),
+	}
 }
 
 // Add adds entries of the execution with the given ID. FastClaim and AckAll require observed.Timers if the
@@ -56,15 +64,15 @@ func (s *EntrySet) Add(id string, keys []Key, observed Observed) {
 		s.indexByID = map[string]int{}
 	}
 	s.indexByID[id] = len(s.executionIDs)
-	s.executionIDs, s.executions = append(s.executionIDs, id), append(s.executions, executionEntries{keys, observed})
+	s.executionIDs, s.executions = append(s.executionIDs, id), append(s.executions, &executionEntries{keys, observed})
 }
 
 // IDs returns the IDs of the executions in the set.
 func (s *EntrySet) IDs() []string { return s.executionIDs }
 
-// newEntrySet returns a set without an execution ID, for an update whose filter selects a single execution.
-func newEntrySet(keys ...Key) *EntrySet {
-	return &EntrySet{executionIDs: []string{""}, executions: []executionEntries{{keys: keys}}}
+// anonymousEntrySet returns a set without an execution ID, for an update whose filter selects a single execution.
+func anonymousEntrySet(keys ...Key) *EntrySet {
+	return &EntrySet{executionIDs: []string{""}, executions: []*executionEntries{{keys: keys}}}
 }
 
 // keys yields the entries of one kind in all executions.
@@ -88,7 +96,7 @@ func (s *EntrySet) has(kind Kind) bool {
 }
 
 // perExecutionExpr returns an expression for the value that belongs to the document being updated.
-func (s *EntrySet) perExecutionExpr(valueOf func(executionEntries) bson.RawValue) bson.D {
+func (s *EntrySet) perExecutionExpr(valueOf func(*executionEntries) bson.RawValue) bson.D {
 	values := make([]bson.RawValue, len(s.executions))
 	for i, x := range s.executions {
 		values[i] = valueOf(x)
@@ -111,7 +119,7 @@ func (s *EntrySet) entriesExpr(kind Kind, appendElement func(dst []byte, index s
 	if !s.has(kind) {
 		return nil
 	}
-	return s.perExecutionExpr(func(x executionEntries) bson.RawValue {
+	return s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
 		return buildArray(func(dst []byte) []byte {
 			n := 0
 			for _, k := range x.keys {
@@ -131,7 +139,7 @@ func (s *EntrySet) seqNumbersExpr(kind Kind) bson.D {
 
 // storedTimersExpr returns an expression for the document's timers field as the claim read it.
 func (s *EntrySet) storedTimersExpr() bson.D {
-	return s.perExecutionExpr(func(x executionEntries) bson.RawValue {
+	return s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
 		return bson.RawValue{Type: bson.TypeEmbeddedDocument, Value: x.observed.Timers}
 	})
 }

@@ -84,7 +84,8 @@ func (r *Reader) Labels() Labels {
 // labelsOrUnknown returns UnknownLabels if the labels are damaged. Load does not fail on such damage, because
 // the next commit rewrites the labels.
 func (r *Reader) labelsOrUnknown() Labels {
-	scratch := Reader{doc: r.doc, parsedFields: r.parsedFields}
+	scratch := *r
+	scratch.Damage = nil
 	labels := scratch.Labels()
 	if scratch.Damage != nil {
 		return UnknownLabels

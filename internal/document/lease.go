@@ -27,6 +27,11 @@ type Lease struct {
 	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0
 }
 
+// IsBlockingLease reports whether a document's lease field holds a lease or backoff that has not ended.
+func IsBlockingLease(lease bson.RawValue, now float64) bool {
+	return isFutureTime(rawbson.Field(lease, "until"), now)
+}
+
 // LeaseOf returns the lease of a document, or the zero Lease if it has none.
 func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
 

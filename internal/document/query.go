@@ -1,6 +1,13 @@
 package document
 
-import "go.mongodb.org/mongo-driver/v2/bson"
+import (
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
+
+	"github.com/execstore/mongostore/internal/rawbson"
+)
 
 // Query holds the arguments of a find command.
 type Query struct {
@@ -27,7 +34,20 @@ var OnlyID = bson.D{e("_id", 1)}
 func ByID(id string) bson.D { return bson.D{e("_id", id)} }
 
 // AnyID matches the executions with the given IDs.
-func AnyID[T string | bson.RawValue](ids []T) bson.D { return bson.D{e("_id", op("$in", ids))} }
+// It encodes them itself, because the driver would use reflection for each.
+func AnyID(ids []string) bson.D {
+	return op("_id", op("$in", buildArray(func(dst []byte) []byte {
+		const usualBytesPerID = 48
+		dst = slices.Grow(dst, len(ids)*usualBytesPerID)
+		for i, id := range ids {
+			dst = bsoncore.AppendStringElement(dst, rawbson.ArrayKey(i), id)
+		}
+		return dst
+	})))
+}
+
+// AnyRawID is like AnyID, for IDs that may not be strings.
+func AnyRawID(ids []bson.RawValue) bson.D { return op("_id", op("$in", ids)) }
 
 // IDRange selects the executions with From <= ID < To, compared bytewise. An empty bound is no bound.
 type IDRange struct{ From, To string }

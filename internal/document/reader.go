@@ -19,8 +19,10 @@ type Reader struct {
 	ID     string
 	Damage *Damage // first damaged field, or nil
 
-	doc          bson.Raw
-	parsedFields []bson.RawElement // elements of doc, parsed on first use
+	doc bson.Raw
+	// The offsets at which the first elements of doc end, found on first use. Unlike a slice, the array needs no allocation.
+	fieldEnds [24]int32
+	numFields int
 }
 
 // Read returns a Reader for a document whose execution ID is known.
@@ -54,18 +56,33 @@ func (r *Reader) SetDamage(field, reason string) {
 
 // Field is like bson.Raw.Lookup, but parses the document only once for all calls.
 func (r *Reader) Field(name string) bson.RawValue {
-	if r.parsedFields == nil {
-		r.parsedFields = make([]bson.RawElement, 0, 16)
-		for e := range rawbson.Elements(r.doc) {
-			r.parsedFields = append(r.parsedFields, e)
-		}
+	if r.numFields == 0 {
+		r.findFieldEnds()
 	}
-	for _, e := range r.parsedFields {
-		if end := 1 + len(name); len(e) > end && e[end] == 0 && string(e[1:end]) == name {
-			return e.Value()
+	start := firstFieldOffset
+	for _, end := range r.fieldEnds[:r.numFields] {
+		if e, n := r.doc[start:end], 1+len(name); len(e) > n && e[n] == 0 && string(e[1:n]) == name {
+			return bson.RawElement(e).Value()
 		}
+		start = end
+	}
+	if r.numFields == len(r.fieldEnds) {
+		return r.doc.Lookup(name)
 	}
 	return bson.RawValue{}
+}
+
+const firstFieldOffset int32 = 4 // a document begins with its length
+
+func (r *Reader) findFieldEnds() {
+	end := firstFieldOffset
+	for e := range rawbson.Elements(r.doc) {
+		end += int32(len(e))
+		r.fieldEnds[r.numFields] = end
+		if r.numFields++; r.numFields == len(r.fieldEnds) {
+			return
+		}
+	}
 }
 
 // Text returns a string field, or "" if it is missing.
@@ -123,8 +140,8 @@ func (r *Reader) Snapshot() (data []byte, isJSON bool) { return r.Encoded("data"
 
 // Encoded returns the bytes of a codec-encoded value, and whether they are stored as a JSON string.
 func (r *Reader) Encoded(field string, v bson.RawValue) (data []byte, isJSON bool) {
-	if s, ok := v.StringValueOK(); ok {
-		return []byte(s), true
+	if text, ok := rawbson.StringBytes(v); ok {
+		return slices.Clone(text), true
 	}
 	if _, b, ok := v.BinaryOK(); ok {
 		return slices.Clip(b), false // clip, so that an append cannot overwrite the next field

@@ -28,7 +28,7 @@ var recomputedTimerAtExpr = rawbson.MustMarshal(ifNull(earliestTimerOrNullExpr, 
 // a timer is cancelled or deleted, that field may still hold its time, and so be too early. A commit leaves it so, because
 // finding the next timer would cost a read.
 func RecomputeTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
-	return append(AnyID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", recomputedTimerAtExpr))}
+	return append(AnyRawID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", recomputedTimerAtExpr))}
 }
 
 // DeleteTimer returns the condition and update that remove the named timer, unless it has been rescheduled.

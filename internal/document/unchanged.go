@@ -22,9 +22,9 @@ type Observed struct {
 	Timers   bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
 }
 
-func observe(doc bson.Raw) (o Observed) {
-	o.Version, _ = rawbson.WholeNumber(doc.Lookup("version"))
-	if id := SlotOf(doc, o.Version); id.IsForVersion(o.Version) && rawbson.IsMissing(doc.Lookup("dead_at")) {
+func observe(r *Reader) (o Observed) {
+	o.Version, _ = rawbson.WholeNumber(r.Field("version"))
+	if id := readCommitIDForVersion(r.Field("commits"), o.Version); id.IsForVersion(o.Version) && rawbson.IsMissing(r.Field("dead_at")) {
 		o.CommitID = id
 	}
 	return o
@@ -45,7 +45,7 @@ func (r *Rules) uncommittedSinceFilter(s *EntrySet) bson.D {
 	if !s.MayMatchByCommit || len(s.executions) < minExecutionsToMatchByCommit {
 		return nil
 	}
-	byVersion := map[int64][]executionEntries{}
+	byVersion := map[int64][]*executionEntries{}
 	for _, x := range s.executions {
 		if x.observed.CommitID == (CommitID{}) || !x.hasOnlyOne(s.executions[0].keys) {
 			return nil
@@ -65,7 +65,7 @@ func (r *Rules) uncommittedSinceFilter(s *EntrySet) bson.D {
 
 // hasOnlyOne reports whether the execution has a single entry, and that entry has the same kind as like[0]. If it is a
 // timer, no other timer may be stored, and the server must accept the timers field as a value of $in.
-func (x executionEntries) hasOnlyOne(like []Key) bool {
+func (x *executionEntries) hasOnlyOne(like []Key) bool {
 	if len(x.keys) != 1 || len(like) == 0 || x.keys[0].Kind != like[0].Kind {
 		return false
 	}
@@ -92,8 +92,9 @@ func (r *Rules) holdsOneListedEntryFilter(s *EntrySet) (conditions bson.D) {
 }
 
 // inFilter returns an $in condition with one value for each execution.
-func inFilter(executions []executionEntries, appendValue func(dst []byte, index string, x executionEntries) []byte) bson.D {
+func inFilter(executions []*executionEntries, appendValue func(dst []byte, index string, x *executionEntries) []byte) bson.D {
 	return op("$in", buildArray(func(dst []byte) []byte {
+		dst = slices.Grow(dst, len(executions)*SeqSize)
 		for i, x := range executions {
 			dst = appendValue(dst, rawbson.ArrayKey(i), x)
 		}
@@ -101,14 +102,14 @@ func inFilter(executions []executionEntries, appendValue func(dst []byte, index 
 	}))
 }
 
-func appendObservedCommitID(dst []byte, index string, x executionEntries) []byte {
+func appendObservedCommitID(dst []byte, index string, x *executionEntries) []byte {
 	return appendCommitID(dst, index, x.observed.CommitID)
 }
 
-func appendFirstSeq(dst []byte, index string, x executionEntries) []byte {
+func appendFirstSeq(dst []byte, index string, x *executionEntries) []byte {
 	return bsoncore.AppendInt64Element(dst, index, x.keys[0].Seq)
 }
 
-func appendObservedTimers(dst []byte, index string, x executionEntries) []byte {
+func appendObservedTimers(dst []byte, index string, x *executionEntries) []byte {
 	return bsoncore.AppendDocumentElement(dst, index, x.observed.Timers)
 }

@@ -81,7 +81,8 @@ type MalformedEntry struct {
 // be delivered in that order, so that a child exists before it gets an event. At most MaxLeaseEntries of each
 // kind are returned. If any entries of one kind are left out, the later kinds are left out entirely.
 func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
-	w.Observed = observe(doc)
+	read := Read("", doc)
+	w.Observed = observe(read)
 	for _, target := range []struct {
 		kind Kind
 		to   *[]bson.RawValue
@@ -89,22 +90,22 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 		if !r.Relayed.Has(target.kind) || w.More {
 			continue
 		}
-		read := Read("", doc)
+		read.Damage = nil
 		values := read.Values(target.kind.Field())
 		if read.Damage != nil {
 			w.Malformed = append(w.Malformed, MalformedEntry{Damage: *read.Damage, Kind: target.kind, WholeField: true})
 		}
-		w.More, _ = doc.Lookup(hasMoreEntriesFieldByKind[target.kind]).BooleanOK()
+		w.More, _ = read.Field(hasMoreEntriesFieldByKind[target.kind]).BooleanOK()
 		w.More = w.More || len(values) > MaxLeaseEntries
 		*target.to = values[:min(len(values), MaxLeaseEntries)]
 	}
-	timers := doc.Lookup("timers")
+	timers := read.Field("timers")
 	armed, ok := timers.DocumentOK()
 	w.NoTimers = ok && len(armed) == len(rawbson.Empty)
 	if r.Relayed.Has(Timers) && !w.More && !rawbson.IsMissing(timers) {
 		w.readDueTimers(timers, now)
 		for i, t := range w.Timers {
-			w.Timers[i].Carried = readTimerMetadata(doc.Lookup("timers_carried"), t.Field, t.At)
+			w.Timers[i].Carried = readTimerMetadata(read.Field("timers_carried"), t.Field, t.At)
 		}
 	}
 	return w

@@ -55,6 +55,9 @@ var atlasMessagesByCode = map[int][]string{
 // HasCode reports whether err wraps a server error with one of the codes. Atlas has no specific codes for
 // CodeAuthenticationFailed and CodeUnauthorized, so its errors are matched by message.
 func HasCode(err error, codes ...int) bool {
+	if err == nil { // errors.As would allocate
+		return false
+	}
 	var se mongo.ServerError
 	if !errors.As(err, &se) {
 		return false
@@ -140,6 +143,9 @@ var ErrNotSent = errors.New("write was not sent")
 // connection was available. An unsent retry by the driver does not count, because the driver then returns the
 // error of the first attempt.
 func IsNotSent(err error) bool {
+	if err == nil { // errors.As would allocate
+		return false
+	}
 	var sel topology.ServerSelectionError
 	var full topology.WaitQueueTimeoutError
 	return errors.As(err, &sel) || errors.As(err, &full) || errors.Is(err, mongo.ErrClientDisconnected) || errors.Is(err, ErrNotSent)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 )
 
 // Op returns the aggregation expression {name: arg}. Inlining its hundreds of calls would add about 100 KB to every program.
@@ -72,6 +73,15 @@ func Field(v bson.RawValue, name string) bson.RawValue {
 func String(v bson.RawValue) string {
 	s, _ := v.StringValueOK()
 	return s
+}
+
+// StringBytes is like RawValue.StringValueOK, but does not copy the text.
+func StringBytes(v bson.RawValue) (text []byte, ok bool) {
+	size, rest, ok := bsoncore.ReadLength(v.Value)
+	if v.Type != bson.TypeString || !ok || size < 1 || int(size) > len(rest) {
+		return nil, false
+	}
+	return rest[:size-1], true
 }
 
 // ArrayValues returns the elements of an array, or none for any other value.

@@ -80,16 +80,15 @@ func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, do
 		stored, err := s.tryInsert(ctx, g, name, doc, mayBatch)
 		if err == nil {
 			s.storedCount.Add(1)
-		} else if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore || mongox.IsOverloaded(err) {
+			return stored, nil
+		}
+		if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore || mongox.IsOverloaded(err) {
 			began = time.Now()
 		}
 		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err) || mongox.IsOverloaded(err)
 		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
-		switch {
-		case err == nil:
-			return stored, nil
-		case !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err), time.Since(began) > insertRetryPeriod,
-			!backoff.Wait(ctx, err, insertRetryDelay(try)):
+		isRejected := !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err)
+		if isRejected || time.Since(began) > insertRetryPeriod || !backoff.Wait(ctx, err, insertRetryDelay(try)) {
 			return nil, err
 		}
 	}

@@ -31,6 +31,11 @@ func WithLimit(ctx, limit context.Context) context.Context {
 // was applied. The context has no time limit unless one was set with [WithLimit]. A relay sets a limit so
 // that an unavailable server cannot delay its shutdown.
 func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
+	return DetachWithGrace(ctx, 0)
+}
+
+// DetachWithGrace is like Detach, but the context ends later by grace.
+func DetachWithGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	limit, limited := ctx.Value(keyOfCtxThatEndsCancelGrace{}).(context.Context)
 	if !limited {
 		return context.WithoutCancel(ctx), func() {}
@@ -39,6 +44,7 @@ func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	stop := context.AfterFunc(ctx, func() {
 		select {
 		case <-limit.Done():
+			For(detached, grace)
 			cancel()
 		case <-detached.Done():
 		}
