@@ -19,10 +19,11 @@ type meter struct {
 
 // sample holds the cost per job in one round.
 type sample struct {
-	Time     float64 // elapsed µs per job, or the median for a latency row
-	CPU      float64 // µs of client and server CPU time
-	LogBytes float64 // bytes written to the journal or write-ahead log
-	Commands float64 // requests that MongoDB received; 0 for PostgreSQL
+	Time      float64 // elapsed µs per job, or the median for a latency row
+	CPU       float64 // µs of client and server CPU time
+	ClientCPU float64 // µs of this process's CPU time
+	LogBytes  float64 // bytes written to the journal or write-ahead log
+	Commands  float64 // requests that MongoDB received; 0 for PostgreSQL
 
 	CommandsWithoutPolls float64 // 0 unless the workload monitors its client
 }
@@ -43,8 +44,9 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 	after, err := m.usage(ctx)
 	m.result = sample{
 		Time: m.microsPerJob(took), CPU: m.microsPerJob(after.cpu - before.cpu),
-		LogBytes: float64(after.logBytes-before.logBytes) / float64(m.jobs),
-		Commands: float64(after.commands-before.commands) / float64(m.jobs),
+		ClientCPU: m.microsPerJob(after.clientCPU - before.clientCPU),
+		LogBytes:  float64(after.logBytes-before.logBytes) / float64(m.jobs),
+		Commands:  float64(after.commands-before.commands) / float64(m.jobs),
 
 		CommandsWithoutPolls: float64(m.commands.Load()-commandsBefore) / float64(m.jobs),
 	}
@@ -61,6 +63,7 @@ func (m *meter) usage(ctx context.Context) (usage, error) {
 	}
 	var own syscall.Rusage
 	err = syscall.Getrusage(syscall.RUSAGE_SELF, &own)
-	u.cpu += time.Duration(own.Utime.Nano() + own.Stime.Nano())
+	u.clientCPU = time.Duration(own.Utime.Nano() + own.Stime.Nano())
+	u.cpu += u.clientCPU
 	return u, err
 }

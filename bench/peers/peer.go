@@ -42,9 +42,10 @@ type server interface {
 }
 
 type usage struct {
-	cpu      time.Duration
-	logBytes int64 // bytes written to the journal or write-ahead log
-	commands int64 // requests received from all clients; only MongoDB reports them
+	cpu       time.Duration
+	clientCPU time.Duration // the part of cpu that this process used
+	logBytes  int64         // bytes written to the journal or write-ahead log
+	commands  int64         // requests received from all clients; only MongoDB reports them
 }
 
 type (

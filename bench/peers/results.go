@@ -94,6 +94,7 @@ func (r rowSpec) metrics() []metric {
 	return []metric{
 		{"", "per second", func(s sample) float64 { return 1e6 / s.Time }},
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
+		{"/cpu/client", "µs of CPU", func(s sample) float64 { return s.ClientCPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
 		{"/commands", commandsUnit, func(s sample) float64 { return s.Commands }},
 		{"/commands/nopolls", commandsUnit, func(s sample) float64 { return s.CommandsWithoutPolls }},
