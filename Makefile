@@ -98,7 +98,7 @@ CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
 NARROWED = $(PKGS)$(filter -run% -skip% -short% -count%,$(TESTFLAGS))
 
 # Benchmarks use local mongod processes, even if Docker is available.
-bench bench/peers bench/peers/members bench/peers/slow: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+bench bench/peers bench/peers/members bench/peers/slow bench/peers/sustained: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # test/large reads the results of test, and every suite fills all cores
@@ -330,6 +330,11 @@ bench/peers/slow: ## benchmark slow handlers in four processes against river and
 	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
 	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 2 -- ../../.bin/peers slow
 
+.PHONY: bench/peers/sustained
+bench/peers/sustained: ## benchmark three minutes of full load and a large backlog against river and DBOS, and write the results and tables
+	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
+	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 4 $(if $(BENCH_SHORT),-memory) -- ../../.bin/peers sustained
+
 .PHONY: bench/pages
 bench/pages: ## regenerate the tables in docs/performance.md and the README from the results of the benchmarks
 	@$(GO) -C bench run . pages
@@ -360,4 +365,4 @@ lint: ## run golangci-lint (the first run compiles it, which takes minutes)
 
 .PHONY: verify
 verify: fmt/check vet lint cover test/other test/otel test/browser test/race test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker or promtool
-	@BENCH_SHORT=1 $(MAKE) --no-print-directory bench
+	@BENCH_SHORT=1 BENCH_PEERS=default $(MAKE) --no-print-directory bench bench/peers/sustained

@@ -111,7 +111,7 @@ func (b *noopBench) runGroup(ctx context.Context, g rowGroup, all samples, size 
 }
 
 func (r rowSpec) measure(ctx context.Context, p openPeer, m *meter) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.duration+rowTimeout)
 	defer cancel()
 	runtime.GC() // do not charge this peer for the previous peer's garbage
 	pprof.Do(ctx, pprof.Labels("row", r.name, "peer", p.name), func(ctx context.Context) { err = r.run(ctx, p, m) })
@@ -142,7 +142,11 @@ func (g rowGroup) openPeers(ctx context.Context, peers []peer) (opened []openPee
 
 // recreateDatabase returns the URI of an empty database for the peer's workloads of one kind.
 func (p peer) recreateDatabase(ctx context.Context, kind string) (string, error) {
-	return p.server.recreateDatabase(ctx, "peers_"+kind+"_"+strings.ToLower(p.name))
+	return p.server.recreateDatabase(ctx, p.databaseName(kind))
+}
+
+func (p peer) databaseName(kind string) string {
+	return "peers_" + kind + "_" + strings.ToLower(p.name)
 }
 
 func (all samples) add(row, peer string, got sample) {

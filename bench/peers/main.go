@@ -4,6 +4,7 @@
 //	peers           measure the rows with no-op handlers
 //	peers members   measure some of those rows on three members that are 1 ms apart
 //	peers slow      measure the rows with slow handlers
+//	peers sustained measure minutes of full load, and a large backlog
 //
 // Each command also writes its section of results.json, and the tables of the docs. The make targets of the same
 // names build the program and run it.
@@ -42,8 +43,10 @@ func run(ctx context.Context) error {
 		return runMembers(ctx)
 	case "slow":
 		return runSlow(ctx)
+	case "sustained":
+		return runSustained(ctx)
 	default:
-		return fmt.Errorf("unknown command %q: want members or slow", command)
+		return fmt.Errorf("unknown command %q: want members, slow or sustained", command)
 	}
 }
 

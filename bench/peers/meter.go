@@ -2,8 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/execstore/mongostore/bench/internal/harness"
 )
@@ -26,6 +30,10 @@ type sample struct {
 	Commands  float64 // requests that MongoDB received; 0 for PostgreSQL
 
 	CommandsWithoutPolls float64 // 0 unless the workload monitors its client
+
+	// Only the sustained rows have these values.
+	FirstRate, FirstCPU                 float64 // jobs per second and µs of CPU per job, in the first period
+	NormalDelay, DelayAfter, DelayLater float64 // median µs before a backlog, just after it, and some seconds later
 }
 
 func (m *meter) Jobs() int { return m.jobs }
@@ -49,6 +57,30 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 		Commands:  float64(after.commands-before.commands) / float64(m.jobs),
 
 		CommandsWithoutPolls: float64(m.commands.Load()-commandsBefore) / float64(m.jobs),
+	}
+	return err
+}
+
+// measureSustained is like Measure for a run that counts its jobs in finished. It also records the first period, which
+// ends early if run does.
+func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration, finished *atomic.Int64, run func() error) error {
+	first := &meter{server: m.server}
+	err := m.Measure(ctx, func() error {
+		var running errgroup.Group
+		err := first.Measure(ctx, func() error {
+			period, end := context.WithTimeout(ctx, firstPeriod)
+			defer end()
+			running.Go(func() error { defer end(); return run() })
+			<-period.Done()
+			first.jobs = int(finished.Load())
+			return nil
+		})
+		err = errors.Join(err, running.Wait())
+		m.jobs = int(finished.Load())
+		return err
+	})
+	if first.jobs > 0 {
+		m.result.FirstRate, m.result.FirstCPU = 1e6/first.result.Time, first.result.CPU
 	}
 	return err
 }

@@ -45,6 +45,15 @@ func (m *mongoServer) recreateDatabase(ctx context.Context, database string) (st
 	return at.String(), m.client.Database(database).Drop(ctx)
 }
 
+func (m *mongoServer) dropAndCheckpoint(ctx context.Context, databases ...string) error {
+	for _, database := range databases {
+		if err := m.client.Database(database).Drop(ctx); err != nil {
+			return err
+		}
+	}
+	return m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "fsync", Value: 1}}).Err()
+}
+
 func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 	var status struct {
 		Process struct {

@@ -12,7 +12,7 @@ import (
 // shouldWriteResults reports whether the results replace the published figures. That requires all rows and peers at
 // full size, and either the usual number of rounds or BENCH_WRITE. With BENCH_WRITE, the rows with a limit suffice.
 func shouldWriteResults() bool {
-	if os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") != "" {
+	if isExploratoryRun() {
 		return false
 	}
 	rows := os.Getenv("BENCH")
@@ -20,6 +20,11 @@ func shouldWriteResults() bool {
 		return rows == "" || rows == limitedPrefix
 	}
 	return rows+os.Getenv("BENCH_ROUNDS") == ""
+}
+
+// isExploratoryRun reports whether the figures are unfit to publish, even with BENCH_WRITE.
+func isExploratoryRun() bool {
+	return os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") != ""
 }
 
 func roundsFromEnv(usual int) (int, error) {

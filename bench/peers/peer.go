@@ -37,6 +37,8 @@ type server interface {
 	recreateDatabase(ctx context.Context, database string) (uri string, err error) // drops and recreates the database
 	usage(ctx context.Context) (usage, error)
 	version(ctx context.Context) (string, error)
+	// dropAndCheckpoint drops the databases that exist, and waits until the server has written its modified pages.
+	dropAndCheckpoint(ctx context.Context, databases ...string) error
 	// openRawWriter returns a function that durably inserts one payload into a table or collection of its own.
 	openRawWriter(ctx context.Context, uri string) (write func(context.Context) error, disconnect func(), err error)
 }

@@ -152,6 +152,16 @@ func (p *postgresServer) recreateDatabase(ctx context.Context, database string) 
 	return p.uri(database) + "&pool_max_conns=" + strconv.Itoa(jobs.Concurrency), nil
 }
 
+func (p *postgresServer) dropAndCheckpoint(ctx context.Context, databases ...string) error {
+	for _, database := range databases {
+		if _, err := p.admin.Exec(ctx, "DROP DATABASE IF EXISTS "+database+" WITH (FORCE)"); err != nil {
+			return err
+		}
+	}
+	_, err := p.admin.Exec(ctx, "CHECKPOINT")
+	return err
+}
+
 func (p *postgresServer) usage(ctx context.Context) (u usage, err error) {
 	if err := p.admin.QueryRow(ctx, "SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint").Scan(&u.logBytes); err != nil {
 		return u, err

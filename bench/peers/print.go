@@ -56,8 +56,8 @@ func (t table) formatCells(l line, r Result) []string {
 		cells = append(cells, text)
 	}
 	ratio := r.Ratios[t.columns[1].peer]
-	if r.Unit == commandsUnit {
-		return append(cells, ratio.format(2), l.target.format(r.Medians[mongostoreName], " "+commandsUnit))
+	if r.Unit == commandsUnit || r.Unit == timesNormalUnit {
+		return append(cells, ratio.format(2), l.target.format(r.Medians[mongostoreName], " "+r.Unit))
 	}
 	return append(cells, ratio.format(2), l.target.format(ratio.Median, ""))
 }

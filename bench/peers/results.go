@@ -21,6 +21,8 @@ type Results struct {
 	Limited NoopResults `json:"limited,omitzero"` // the rows with limitedPrefix, which can be measured alone
 	Members NoopResults `json:"members"`
 	Slow    SlowResults `json:"slow"`
+
+	Sustained map[string]NoopResults `json:"sustained,omitempty"` // by row, because each can be measured alone
 }
 
 // replaceNoop replaces the sections of `make bench/peers` for which measured has rows.
@@ -91,14 +93,14 @@ func (r rowSpec) metrics() []metric {
 	if r.isLatency {
 		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
 	}
-	return []metric{
+	return append([]metric{
 		{"", "per second", func(s sample) float64 { return 1e6 / s.Time }},
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
 		{"/cpu/client", "µs of CPU", func(s sample) float64 { return s.ClientCPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
 		{"/commands", commandsUnit, func(s sample) float64 { return s.Commands }},
 		{"/commands/nopolls", commandsUnit, func(s sample) float64 { return s.CommandsWithoutPolls }},
-	}
+	}, sustainedMetrics...)
 }
 
 func (all samples) results(groups []rowGroup) (results []Result) {
@@ -200,6 +202,10 @@ func publish(change func(*Results)) error {
 	if !shouldWriteResults() {
 		return nil
 	}
+	return writeResults(change)
+}
+
+func writeResults(change func(*Results)) error {
 	all, err := readResults()
 	if err != nil {
 		return err

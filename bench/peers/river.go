@@ -86,13 +86,14 @@ func (r *riverEngine) Drain(ctx context.Context, m jobs.Meter) error {
 }
 
 func (r *riverEngine) Publish(ctx context.Context, m jobs.Meter) error {
-	one := func(ctx context.Context) error {
-		return pgx.BeginFunc(ctx, r.pool, func(tx pgx.Tx) error {
-			_, err := r.inserter.InsertTx(ctx, tx, riverJob{Payload: jobs.SamplePayload}, nil)
-			return err
-		})
-	}
-	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
+	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), r.insertInTransaction) })
+}
+
+func (r *riverEngine) insertInTransaction(ctx context.Context) error {
+	return pgx.BeginFunc(ctx, r.pool, func(tx pgx.Tx) error {
+		_, err := r.inserter.InsertTx(ctx, tx, riverJob{Payload: jobs.SamplePayload}, nil)
+		return err
+	})
 }
 
 // DrainPublished first removes finished jobs, so that the table is as in Drain.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
@@ -27,6 +28,7 @@ type rowSpec struct {
 	name      string
 	run       workloadFunc
 	jobs      jobCounts
+	duration  time.Duration     // of a row that runs for a fixed time
 	isLatency bool              // the row yields the median time of a job instead of a rate
 	needs     string            // the row that enqueues this row's jobs, or that baselines refers to
 	baselines map[string]string // maps a name to the peer of the row needs whose samples this row is compared with

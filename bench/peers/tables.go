@@ -9,7 +9,7 @@ type table struct {
 
 type column struct{ peer, heading string }
 
-// line shows one Result. The target applies to its ratio, or to mongostore's value if that counts commands.
+// line shows one Result. The target applies to its ratio, or to mongostore's value if that counts commands or is a ratio.
 type line struct {
 	result, label string
 	target        target

@@ -56,4 +56,8 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 	}
 	check(noopGroups(), noopTables...)
 	check(memberGroups(), membersTable)
+	sustained := fullSustainedPlan.groups()
+	for _, r := range sustained[0].rows {
+		check(sustained, sustainedTables(r)...)
+	}
 }

@@ -60,13 +60,7 @@ func withFlow(ctx context.Context, p peer, open flowOpener, opts *options.Client
 }
 
 func measureWorkflows(ctx context.Context, engine jobs.Workflows, callers int, m *meter) error {
-	one := func(ctx context.Context) error {
-		steps, err := engine.RunWorkflow(ctx)
-		if err == nil && steps != jobs.StepsPerWorkflow {
-			err = fmt.Errorf("a workflow returned %d, want %d", steps, jobs.StepsPerWorkflow)
-		}
-		return err
-	}
+	one := func(ctx context.Context) error { return runCheckedWorkflow(ctx, engine) }
 	warmUps := 2 * callers // these open the connections
 	if err := jobs.RunWithCallers(ctx, callers, warmUps, one); err != nil {
 		return err
@@ -74,8 +68,20 @@ func measureWorkflows(ctx context.Context, engine jobs.Workflows, callers int, m
 	if err := m.Measure(ctx, func() error { return jobs.RunWithCallers(ctx, callers, m.jobs, one) }); err != nil {
 		return err
 	}
+	return expectStoredWorkflows(ctx, engine, int64(warmUps+m.jobs))
+}
+
+func runCheckedWorkflow(ctx context.Context, engine jobs.Workflows) error {
+	steps, err := engine.RunWorkflow(ctx)
+	if err == nil && steps != jobs.StepsPerWorkflow {
+		err = fmt.Errorf("a workflow returned %d, want %d", steps, jobs.StepsPerWorkflow)
+	}
+	return err
+}
+
+func expectStoredWorkflows(ctx context.Context, engine jobs.Workflows, want int64) error {
 	workflows, checkpoints, err := engine.CountStored(ctx)
-	if want := int64(warmUps + m.jobs); err == nil && (workflows != want || checkpoints != want*jobs.StepsPerWorkflow) {
+	if err == nil && (workflows != want || checkpoints != want*jobs.StepsPerWorkflow) {
 		err = fmt.Errorf("the database has %d successful workflows and %d checkpoints, want %d and %d",
 			workflows, checkpoints, want, want*jobs.StepsPerWorkflow)
 	}

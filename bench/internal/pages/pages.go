@@ -31,6 +31,9 @@ func Write(root string) error {
 	}
 	blocks = append(blocks, block{performancePage, "overload", formatOverload(r)}, block{readmePage, "figures", formatHeadline(r)})
 	blocks = append(blocks, block{performancePage, "limits", formatLimits(r)}, block{performancePage, "streams", formatStreams(r)})
+	for _, t := range sustainedTables {
+		blocks = append(blocks, block{performancePage, t.block, t.formatMeasured(r)})
+	}
 	// This block is the last, because it describes the rows that the others have used.
 	blocks = append(blocks, block{performancePage, "environment", formatEnvironment(r.used)})
 	if err := errors.Join(r.missing...); err != nil {

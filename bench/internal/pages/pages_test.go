@@ -159,3 +159,16 @@ func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
 `, formatLimits(r))
 	assert.Empty(t, r.missing)
 }
+
+func TestSustainedTablesShowTheRowsThatWereMeasured(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	write(t, root, ownResultsFile, `[]`)
+	write(t, root, peerResultsFile, `{"sustained": {"sustained/outbox": {"rows": [{"name": "sustained/outbox/first", "unit": "per second",
+		"medians": {"mongostore": 400, "river": 800}, "ratios": {"river": {"median": 0.5}}}]}}}`)
+	r, err := readResults(root)
+	require.NoError(t, err)
+	assert.Contains(t, sustainedTables[0].formatMeasured(r), "--- |\n| outbox events per second, first 10 s | 400 | 800 | 0.50 |\n")
+	assert.Equal(t, "Not measured.\n", sustainedTables[1].formatMeasured(r))
+	assert.Empty(t, r.missing)
+}

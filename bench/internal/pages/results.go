@@ -81,6 +81,7 @@ func readResults(root string) (*results, error) {
 	var peers struct {
 		peerSection
 		Limited, Members, Slow peerSection
+		Sustained              map[string]peerSection
 	}
 	err := errors.Join(
 		harness.ReadJSON(filepath.Join(root, ownResultsFile), &own),
@@ -95,6 +96,9 @@ func readResults(root string) (*results, error) {
 	r.addPeers(peers.Limited)
 	r.addMembers(peers.Members)
 	r.addSlow(peers.Slow)
+	for _, section := range peers.Sustained {
+		r.addPeers(section)
+	}
 	return r, nil
 }
 

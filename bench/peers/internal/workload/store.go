@@ -34,7 +34,7 @@ const (
 	tunedWorkers  = 200
 )
 
-// Open returns an engine, which is also a jobs.Queue.
+// Open returns an engine, which is also a jobs.Queue and a jobs.Services.
 func Open(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error) {
 	db, err := Connect(uri)
 	if err != nil {
@@ -166,15 +166,19 @@ func (o *engine) startRelay(ctx context.Context, handle outboxHandler) (stop fun
 	if err != nil {
 		return nil, err
 	}
+	return startInBackground(ctx, relay.Run), nil
+}
+
+func startInBackground(ctx context.Context, run func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan error, 1)
-	go func() { ended <- relay.Run(ctx) }()
+	go func() { ended <- run(ctx) }()
 	return func() {
 		cancel()
 		if err := <-ended; err != nil {
-			jobs.ErrorLogger.Error("relay stopped with an error", "error", err)
+			jobs.ErrorLogger.Error("worker stopped with an error", "error", err)
 		}
-	}, nil
+	}
 }
 
 type outboxHandler = func(context.Context, mongostore.OutboxEntry) error

@@ -1,0 +1,81 @@
+package main
+
+import "fmt"
+
+// timesNormalUnit is the unit of a delay divided by the same trial's normal delay.
+const timesNormalUnit = "times normal"
+
+// maxTimesNormal is the longest delay that counts as normal. It allows for the noise in a median of about 15 jobs.
+const maxTimesNormal = 1.5
+
+// sustainedMetrics have values only in the sustained rows.
+var sustainedMetrics = []metric{
+	{"/first", "per second", func(s sample) float64 { return s.FirstRate }},
+	{"/first/cpu", "µs of CPU", func(s sample) float64 { return s.FirstCPU }},
+	{"/delay/normal", "µs", func(s sample) float64 { return s.NormalDelay }},
+	{"/delay/after", "µs", func(s sample) float64 { return s.DelayAfter }},
+	{"/delay/later", "µs", func(s sample) float64 { return s.DelayLater }},
+	{"/delay/later/relative", timesNormalUnit, func(s sample) float64 { return s.DelayLater / max(s.NormalDelay, 1) }},
+}
+
+var sustainedLines = []line{
+	{result: "/first", label: "first 10 s, jobs/s"},
+	{result: "/first/cpu", label: "… CPU per job, µs"},
+	{result: "", label: "whole time, jobs/s"},
+	{result: "/cpu", label: "… CPU per job, µs"},
+	{result: "/cpu/client", label: "… client CPU per job, µs"},
+	{result: "/delay/normal", label: "normal delay, µs"},
+	{result: "/delay/after", label: "delay 0 to 3 s after the backlog, µs"},
+	{result: "/delay/later", label: "delay 5 to 7 s after the backlog, µs"},
+	{result: "/delay/later/relative", label: "… ÷ normal delay"},
+}
+
+// sustainedTargets holds the targets by peer and result. Those for the base revision refer to 61f9772.
+var sustainedTargets = map[string]map[string]target{
+	dbosName: {"sustained/flow": {min: 2.5}},
+	baseName: {
+		"sustained/flow":                {min: 1.05},
+		"sustained/flow/cpu/client":     {max: 0.8},
+		"sustained/backlog/cpu":         {max: 0.75},
+		"sustained/backlog/cpu/client":  {max: 0.7},
+		"sustained/backlog/delay/after": {max: 0.5},
+	},
+	riverName: {"sustained/backlog/delay/later/relative": {max: maxTimesNormal}},
+}
+
+// sustainedTables returns a row's comparisons with the other engine and with the base revision.
+func sustainedTables(r rowSpec) []table {
+	other := riverName
+	if r.jobs.dbos > 0 {
+		other = dbosName
+	}
+	linesFor := func(peer string) (lines []line) {
+		for _, l := range sustainedLines {
+			lines = append(lines, line{r.name + l.result, l.label, sustainedTargets[peer][r.name+l.result]})
+		}
+		return lines
+	}
+	return []table{
+		{r.name, []column{{mongostoreName, mongostoreName}, {other, other}}, linesFor(other)},
+		{baseTitle, baseColumns, linesFor(baseName)},
+	}
+}
+
+func formatSustainedSample(s sample) string {
+	if s == (sample{}) {
+		return "not supported"
+	}
+	text := fmt.Sprintf("first 10 s: %.0f/s, CPU %.0f µs;  whole time: %.0f/s, CPU %.0f µs (client %.0f)",
+		s.FirstRate, s.FirstCPU, 1e6/s.Time, s.CPU, s.ClientCPU)
+	if s.NormalDelay != 0 {
+		text += fmt.Sprintf(";  delay: normal %.1f ms, after %.1f ms, later %.1f ms", s.NormalDelay/1e3, s.DelayAfter/1e3, s.DelayLater/1e3)
+	}
+	return text
+}
+
+func (r *Results) replaceSustained(row string, measured NoopResults) {
+	if r.Sustained == nil {
+		r.Sustained = map[string]NoopResults{}
+	}
+	r.Sustained[row] = measured
+}
