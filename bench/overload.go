@@ -18,6 +18,13 @@ var shortOverload = overload.Plan{
 	Overload: 200 * time.Millisecond, MaxBacklog: 30 * time.Second, Window: 30 * time.Millisecond, Grace: 30 * time.Second,
 }
 
+func selectOverloadPlan(short bool) overload.Plan {
+	if short {
+		return shortOverload
+	}
+	return overload.FullPlan
+}
+
 // openService opens one revision's service on an empty database.
 type openService = func(ctx context.Context, db *mongo.Database, o overload.Observer) (overload.Service, error)
 
@@ -45,7 +52,7 @@ func servicesOf(open func(library, context.Context, overload.Observer) (overload
 
 // measureOverload runs one trial for each revision, and prints and returns the row's result.
 func measureOverload(ctx context.Context, t *testbed, r row) (result, error) {
-	start := time.Now()
+	start, plan := time.Now(), selectOverloadPlan(t.short)
 	got, figures := samples{}, map[string]*overload.Figures{}
 	for _, prefix := range []string{"", basePrefix} {
 		open := r.services[prefix]
@@ -56,8 +63,8 @@ func measureOverload(ctx context.Context, t *testbed, r row) (result, error) {
 		if err != nil {
 			return result{}, fmt.Errorf("%strial: %w", prefix, err)
 		}
-		got.add(prefix+r.measured, f.Throughput)
-		got.add(prefix+r.baseline, f.Peak)
+		got.add(prefix+r.measured, plan.TotalSeconds(&f))
+		got.add(prefix+r.baseline, plan.IdealSeconds())
 		f.Peak, f.Offered, f.Throughput, f.NormalP90 = roundSignificant(f.Peak), roundSignificant(f.Offered), roundSignificant(f.Throughput), roundSignificant(f.NormalP90)
 		figures[prefix] = &f
 	}
@@ -77,10 +84,7 @@ func runOverloadTrial(ctx context.Context, short bool, open openService) (overlo
 	own := &testbed{client: client}
 	defer debug.FreeOSMemory() // a backlog of goroutines can take gigabytes
 	defer own.close()
-	plan := overload.FullPlan
-	if short {
-		plan = shortOverload
-	}
+	plan := selectOverloadPlan(short)
 	f, err := overload.Run(ctx, plan, func(o overload.Observer) (overload.Service, error) { return open(ctx, own.newDatabase(), o) })
 	if short { // a full run publishes these counts instead
 		err = expectCount("failed, repeated or unfinished jobs", f.Errors+f.Repeats+f.NotDone+f.Unfinished, 0, err)

@@ -8,9 +8,13 @@ import (
 )
 
 const (
-	minOverloadShare   = 0.8
+	// The light load after the overload adds 6 % to the ideal. The rest allows for jobs that a backlog sends through the
+	// database, which at the peak are handed over in memory.
+	maxTotalOverIdeal  = 1.25
 	maxRecoverySeconds = 5
 )
+
+var maxTotalSeconds = maxTotalOverIdeal * overload.FullPlan.IdealSeconds()
 
 // overloadLine is a line of the terminal output of an overload row.
 type overloadLine struct {
@@ -32,8 +36,7 @@ func overloadLines() []overloadLine {
 		value("normal latency, ms", func(f *overload.Figures) float64 { return f.NormalP90 }),
 		value("offered during overload, jobs/s", func(f *overload.Figures) float64 { return f.Offered }),
 		value("done during overload, jobs/s", func(f *overload.Figures) float64 { return f.Throughput }),
-		{"… share of the peak", fmt.Sprintf("≥ %.0f %%", 100*minOverloadShare), formatShare},
-		{"overload's end to backlog's end", "", formatBacklog},
+		{"time until all work is done", fmt.Sprintf("≤ %.0f s", maxTotalSeconds), formatTotal},
 		{"backlog's end to normal latency", fmt.Sprintf("≤ %d s", maxRecoverySeconds), formatRecovery},
 		count("calls", "", func(f *overload.Figures) int { return f.Jobs }),
 		count("… that returned an error", "", func(f *overload.Figures) int { return f.Errors }),
@@ -51,12 +54,9 @@ func formatValueOrZero(v float64) string {
 	return formatValue(v)
 }
 
-// formatShare rounds down, so that a missed target never prints as the target.
-func formatShare(f *overload.Figures) (text string, missed bool) {
-	return fmt.Sprintf("%d %%", int(100*f.Throughput/f.Peak)), f.Throughput/f.Peak < minOverloadShare
+func formatTotal(f *overload.Figures) (text string, missed bool) {
+	return f.FormatTotal(), overload.FullPlan.TotalSeconds(f) > maxTotalSeconds
 }
-
-func formatBacklog(f *overload.Figures) (text string, missed bool) { return f.FormatBacklog(), false }
 
 func formatRecovery(f *overload.Figures) (text string, missed bool) {
 	return f.FormatRecovery(), f.Backlog == nil || f.Recovery == nil || *f.Recovery > maxRecoverySeconds

@@ -175,7 +175,7 @@ func scalingBenchmarks() []benchmark {
 
 func overloadBenchmarks() []benchmark {
 	of := func(name string, services map[string]openService) benchmark {
-		r := newRow("overload/"+name, "jobs/s", "throughput", "peak", minOverloadShare)
+		r := newRow("overload/"+name, "s", "total", "ideal", maxTotalOverIdeal)
 		r.services = services
 		return benchmark{rows: []row{r}}
 	}

@@ -11,12 +11,12 @@ var FullPlan = Plan{
 	Overload: 20 * time.Second, MaxBacklog: 45 * time.Second, Window: time.Second, Grace: 5 * time.Second,
 }
 
-// FormatBacklog returns Backlog, or the limit of FullPlan if the backlog did not end.
-func (f *Figures) FormatBacklog() string {
+// FormatTotal returns the time until all work was done, or the limit of FullPlan if the backlog did not end.
+func (f *Figures) FormatTotal() string {
 	if f.Backlog == nil {
-		return fmt.Sprintf("over %.0f s", FullPlan.MaxBacklog.Seconds())
+		return fmt.Sprintf("over %.0f s", FullPlan.TotalSeconds(f))
 	}
-	return fmt.Sprintf("%.1f s", *f.Backlog)
+	return fmt.Sprintf("%.1f s", FullPlan.TotalSeconds(f))
 }
 
 // FormatRecovery returns Recovery, or the limit of FullPlan if latency did not return to normal.

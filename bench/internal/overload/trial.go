@@ -27,6 +27,17 @@ type Plan struct {
 	Grace      time.Duration // how long the last jobs of a phase may take
 }
 
+// IdealSeconds returns the time that the jobs of the overload would take at the peak.
+func (p Plan) IdealSeconds() float64 { return overloadFactor * p.Overload.Seconds() }
+
+// TotalSeconds returns the time from the overload's start until its backlog ended, or the trial stopped waiting for that.
+func (p Plan) TotalSeconds(f *Figures) float64 {
+	if f.Backlog == nil {
+		return (p.Overload + p.MaxBacklog).Seconds()
+	}
+	return p.Overload.Seconds() + *f.Backlog
+}
+
 // Figures are the results of a trial. The counts cover all its phases.
 type Figures struct {
 	Peak       float64 `json:"peak"`       // jobs/s

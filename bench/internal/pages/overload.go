@@ -1,6 +1,7 @@
 package pages
 
 import (
+	"fmt"
 	"math"
 
 	"github.com/execstore/mongostore/bench/internal/overload"
@@ -14,7 +15,7 @@ var overloadLines = []struct {
 	{"peak, jobs per second", func(f *overload.Figures) string { return formatRounded(f.Peak) }},
 	{"offered per second", func(f *overload.Figures) string { return formatRounded(f.Offered) }},
 	{"finished per second meanwhile", func(f *overload.Figures) string { return formatRounded(f.Throughput) }},
-	{"time to clear the backlog afterwards", (*overload.Figures).FormatBacklog},
+	{fmt.Sprintf("time until all work is done (%.0f s at the peak)", overload.FullPlan.IdealSeconds()), (*overload.Figures).FormatTotal},
 	{"further time until latency is normal", (*overload.Figures).FormatRecovery},
 	{"failed calls", func(f *overload.Figures) string { return markdown.FormatInt(int64(f.Errors)) }},
 	{"repeated handler calls or steps", func(f *overload.Figures) string { return markdown.FormatInt(int64(f.Repeats)) }},

@@ -120,7 +120,7 @@ func TestOverloadShowsFailuresWithoutTargets(t *testing.T) {
 		"overload/flow":  {overload: overload.Figures{Backlog: &backlog, Recovery: &recovery}},
 		"overload/bus":   {overload: overload.Figures{Backlog: &backlog, Unfinished: 3}},
 	}})
-	assert.Contains(t, text, "| time to clear the backlog afterwards | over 45 s | 12.5 s | 12.5 s |")
+	assert.Contains(t, text, "| time until all work is done (40 s at the peak) | over 65 s | 32.5 s | 32.5 s |")
 	assert.Contains(t, text, "| further time until latency is normal | not reached | 6 s | over ")
 	assert.Contains(t, text, "| failed calls | 1,200 | 0 | 0 |")
 	assert.Contains(t, text, "| jobs unfinished at the end | 7 | 0 | 3 |")
