@@ -64,7 +64,7 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 // measureSustained is like Measure for a run that counts its jobs in finished. It also records the first period, which
 // ends early if run does.
 func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration, finished *atomic.Int64, run func() error) error {
-	first := &meter{server: m.server}
+	first, before := &meter{server: m.server}, finished.Load()
 	err := m.Measure(ctx, func() error {
 		var running errgroup.Group
 		err := first.Measure(ctx, func() error {
@@ -72,11 +72,11 @@ func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration,
 			defer end()
 			running.Go(func() error { defer end(); return run() })
 			<-period.Done()
-			first.jobs = int(finished.Load())
+			first.jobs = int(finished.Load() - before)
 			return nil
 		})
 		err = errors.Join(err, running.Wait())
-		m.jobs = int(finished.Load())
+		m.jobs = int(finished.Load() - before)
 		return err
 	})
 	if first.jobs > 0 {

@@ -11,6 +11,7 @@ import (
 
 // sustainedPlan holds the sizes of the sustained rows.
 type sustainedPlan struct {
+	warmUp        time.Duration // unmeasured load that opens the connections, which is slow in PostgreSQL
 	duration      time.Duration // of the callers' load
 	firstPeriod   time.Duration // the start of a trial, which is also reported separately
 	maxUnfinished int
@@ -22,7 +23,7 @@ type sustainedPlan struct {
 
 var (
 	fullSustainedPlan = sustainedPlan{
-		duration: 180 * time.Second, firstPeriod: 10 * time.Second, maxUnfinished: 10_000, backlog: 150_000,
+		warmUp: time.Second, duration: 180 * time.Second, firstPeriod: 10 * time.Second, maxUnfinished: 10_000, backlog: 150_000,
 		normalPeriod: 3 * time.Second, afterEnd: 3 * time.Second, laterStart: 5 * time.Second, laterEnd: 7 * time.Second,
 	}
 	shortSustainedPlan = sustainedPlan{duration: 200 * time.Millisecond, firstPeriod: 100 * time.Millisecond, maxUnfinished: 100, backlog: 200}

@@ -39,9 +39,9 @@ func TestSustainedLoadShowsASlowdown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		plan, m := fullSustainedPlan, &meter{server: fakeWorkflows{}}
-		plan.maxUnfinished = 50
+		plan.maxUnfinished, plan.warmUp = 50, 0 // each caller still warms up with one job
 		service := newFakeService(func(n int) time.Duration {
-			if n < 1000 {
+			if n < jobs.Concurrency+1000 {
 				return 10 * time.Millisecond
 			}
 			return 100 * time.Millisecond
@@ -50,7 +50,7 @@ func TestSustainedLoadShowsASlowdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		// 2,700 jobs finish in time. The unfinished jobs and one of each waiting caller follow.
-		if math.Round(m.result.FirstRate) != 100 || math.Round(1e6/m.result.Time) != 15 || m.jobs > 2700+50+jobs.Concurrency {
+		if math.Round(m.result.FirstRate) != 100 || math.Round(1e6/m.result.Time) != 15 || m.jobs > 2700+50+jobs.Concurrency+1 {
 			t.Errorf("got %d jobs and %+v", m.jobs, m.result)
 		}
 	})

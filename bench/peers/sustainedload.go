@@ -70,13 +70,16 @@ func (s sustainedPlan) measureLoad(ctx context.Context, service jobs.Service, m 
 			return ctx.Err()
 		}
 	}
-	err = m.measureSustained(ctx, s.firstPeriod, &finished, func() error {
-		if err := callFor(ctx, s.duration, submit); err != nil {
+	load := func(d time.Duration) error {
+		if err := callFor(ctx, d, submit); err != nil {
 			return err
 		}
 		return awaitFinished(ctx, &finished, stored.Load())
-	})
-	if err != nil {
+	}
+	if err := load(s.warmUp); err != nil {
+		return err
+	}
+	if err := m.measureSustained(ctx, s.firstPeriod, &finished, func() error { return load(s.duration) }); err != nil {
 		return err
 	}
 	return verifyFinished(ctx, service, &finished, stored.Load())
@@ -88,6 +91,9 @@ func (s sustainedPlan) runWorkflows(ctx context.Context, p openPeer, m *meter) e
 		one := func(ctx context.Context) error {
 			defer finished.Add(1)
 			return runCheckedWorkflow(ctx, engine)
+		}
+		if err := callFor(ctx, s.warmUp, one); err != nil {
+			return err
 		}
 		if err := m.measureSustained(ctx, s.firstPeriod, &finished, func() error { return callFor(ctx, s.duration, one) }); err != nil {
 			return err
