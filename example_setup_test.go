@@ -55,7 +55,7 @@ func check(err error) {
 // This example shards the executions of a store that is connected to the routers of a sharded cluster.
 func ExampleStore_Shard() {
 	ctx := context.Background()
-	cfg := mongostore.Config{Database: "orders", Logger: slog.Default()}
+	cfg := mongostore.Config{Database: "orders", SeqBlock: 1000, Logger: slog.Default()}
 	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", cfg)
 	check(err)
 	defer func() { check(store.Close(ctx)) }()
@@ -66,7 +66,7 @@ func ExampleStore_Shard() {
 // This example gives each of four shards a quarter of the executions, whose IDs are random lowercase UUIDs.
 func ExampleStore_Shard_ranges() {
 	ctx := context.Background()
-	cfg := mongostore.Config{Database: "orders", Logger: slog.Default()}
+	cfg := mongostore.Config{Database: "orders", SeqBlock: 1000, Logger: slog.Default()}
 	store, err := mongostore.Connect(ctx, "mongodb://router1:27017,router2:27017", cfg)
 	check(err)
 	defer func() { check(store.Close(ctx)) }()

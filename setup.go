@@ -31,7 +31,8 @@ import (
 // waits until ctx ends.
 //
 // Setup records the settings that processes must agree on in the counters collection, and logs a warning if
-// they differ from those recorded last; see Config.
+// they differ from those recorded last; see Config. It also warns if the executions are sharded and Config.SeqBlock is
+// not above 1, provided that the user may read config.collections.
 //
 // Returns ErrInvalid if an existing index conflicts with a required one: it has the same name, or the same
 // keys and filter, but differs otherwise. The error names the collection, the index and the difference. Also
@@ -43,6 +44,13 @@ func (s *Store) Setup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err = s.setUpCollections(ctx); err == nil {
+		s.warnIfShardedWithoutSeqBlock(ctx)
+	}
+	return err
+}
+
+func (s *Store) setUpCollections(ctx context.Context) error {
 	for _, coll := range []*mongo.Collection{s.executions.Collection, s.counters.Collection} {
 		if err := s.createCollection(ctx, coll); err != nil {
 			return wrapSetupErr(coll, err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/indexes"
 	"github.com/execstore/mongostore/internal/shardkey"
 )
@@ -63,8 +64,9 @@ func (s *Store) Shard(ctx context.Context, opts ShardOptions) error {
 	if len(opts.SplitAt) > 0 {
 		request.Key = shardkey.Ranged("_id")
 	}
-	err = shardkey.Shard(ctx, s.withOpTimeout, s.Setup, request)
-	if errors.As(err, new(*indexes.MismatchError)) {
+	if err = shardkey.Shard(ctx, s.withOpTimeout, s.setUpCollections, request); err == nil {
+		s.warnIfShardedWithoutSeqBlock(ctx)
+	} else if errors.As(err, new(*indexes.MismatchError)) {
 		return wrapSetupErr(s.executions.Collection, err)
 	}
 	return wrapDriverError("shard", s.executions.Name(), err)
@@ -78,4 +80,16 @@ func (s *Store) checkShardKeys(ctx context.Context) error {
 		return err
 	}
 	return shardkey.ByID.Check(ctx, s.executions.Collection, s.counters.Collection)
+}
+
+// warnIfShardedWithoutSeqBlock only advises, so it ignores errors. It is silent in a tool, whose Config is not the application's.
+func (s *Store) warnIfShardedWithoutSeqBlock(ctx context.Context) {
+	if s.cfg.SeqBlock > 1 || hook.KeepsStoredSettings(ctx) || !s.executions.KnownRouting().IsSharded() {
+		return
+	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	if layout, err := shardkey.Read(ctx, s.executions.Collection); err == nil && layout.Key != nil {
+		s.cfg.Logger.Warn("mongostore: "+shardkey.SeqBlockProblem+"; "+shardkey.SeqBlockAdvice, "collection", s.executions.Name())
+	}
 }

@@ -45,6 +45,7 @@ var doctorChecks = []struct {
 	{"distribution", perQueue, routerOnly(ofStores(checkDistribution))},
 	{"setup", perQueue, ofExecutions(checkExecutionSetup)},
 	{"settings", perQueue, ofExecutions(checkApplicationSettings)},
+	{"seq-block", once, routerOnly(ofExecutions(checkSeqBlock))},
 	{"process-clocks", perQueue, checkClockSkewBetweenProcesses},
 	{"work", perQueue, ofExecutions(checkExecutionBacklog)},
 	{"schedules", perQueue, checkSchedules},

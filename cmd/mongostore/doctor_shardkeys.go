@@ -69,6 +69,20 @@ func checkShardKeys(_ context.Context, x *checkup) error {
 	return nil
 }
 
+// checkSeqBlock uses the settings that checkApplicationSettings has read. A queue always has a SeqBlock.
+func checkSeqBlock(_ context.Context, x *checkup) error {
+	switch {
+	case x.useFlow, x.cluster != nil && x.cluster.Keys[x.names.executions] == nil:
+		return errNotApplicable
+	case x.settings != nil && x.settings.HasSeqBlock == true, x.skipWithoutCatalog():
+	case x.settings != nil && x.settings.HasSeqBlock == false:
+		x.addFinding(severityNote, shardkey.SeqBlockProblem, shardkey.SeqBlockAdvice)
+	default:
+		x.skipCheck("the application's Config.SeqBlock is unknown", "record it with Store.Setup and let this user read "+x.names.counters)
+	}
+	return nil
+}
+
 // checkDistribution reports how many documents of each sharded collection are on each shard.
 func checkDistribution(ctx context.Context, x *checkup) error {
 	if x.skipWithoutCatalog() {

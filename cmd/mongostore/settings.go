@@ -25,7 +25,8 @@ type storedSettings struct {
 		W any   `bson:"w"`
 		J *bool `bson:"j"`
 	} `bson:"write_concern"`
-	SetupHistory []bson.Raw `bson:"set_up"` // settings and time of the most recent Setup calls, oldest first
+	SetupHistory []bson.Raw `bson:"set_up"`     // settings and time of the most recent Setup calls, oldest first
+	HasSeqBlock  any        `bson:"seq_blocks"` // not a bool, so that a malformed value does not hide the other settings
 }
 
 // readSettings returns the stored settings. It returns nil if they are missing or cannot be decoded.

@@ -86,7 +86,7 @@ func (c *cluster) shardExecutions(ctx context.Context) error {
 	if err := mongod.CreateDatabase(ctx, c.router, c.database, mongod.ShardName(primaryShard)); err != nil {
 		return err
 	}
-	store, err := mongostore.New(c.router, mongostore.Config{Database: c.database, Logger: slog.Default()})
+	store, err := mongostore.New(c.router, mongostore.Config{Database: c.database, SeqBlock: shardedSeqBlock, Logger: slog.Default()})
 	if err != nil {
 		return err
 	}

@@ -68,6 +68,12 @@ func (r Rule) Check(ctx context.Context, colls ...*mongo.Collection) error {
 
 const reshardAdvice = "; change it with reshardCollection"
 
+// Setup and the doctor subcommand report a sharded store without Config.SeqBlock in these words.
+const (
+	SeqBlockProblem = "the store is sharded but Config.SeqBlock is not above 1, so a counter on one shard limits commits that emit or spawn"
+	SeqBlockAdvice  = "stop all processes, then start them with SeqBlock 1000; sequence numbers will then increase only within each execution"
+)
+
 // Shards returns the sorted names of the shards of db's cluster, except those that are being removed.
 func Shards(ctx context.Context, db *mongo.Database) (names []string, err error) {
 	result := catalog(db, "shards").Distinct(ctx, "_id", bson.M{"draining": bson.M{"$ne": true}})

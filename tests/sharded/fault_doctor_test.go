@@ -66,6 +66,7 @@ func TestDoctorOnShardedCluster(t *testing.T) {
 		"unavailable shards":    testDoctorNamesUnavailableShards,
 		"forbidden catalog":     testDoctorWithoutCatalog,
 		"lagging majority":      testDoctorNamesLaggingShard,
+		"missing SeqBlock":      testMissingSeqBlock,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

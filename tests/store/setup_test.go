@@ -186,6 +186,9 @@ var setupTests = tests{
 			require.Equal(t, strings.Count(log.String(), "\n"), strings.Count(log.String(), what), "%s", log.String())
 			return strings.Count(log.String(), what)
 		}
+		if b.server.IsSharded() {
+			b.cfg.SeqBlock = 1000 // otherwise Setup logs another warning
+		}
 		logging := func(c *mongostore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) }
 		b.store = b.newStore(t, logging)
 		narrow := b.newStore(t, func(c *mongostore.Config) { logging(c); c.RelayKinds = mongostore.KindOutbox })
