@@ -3,6 +3,7 @@ package mongostore
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -108,6 +109,33 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 		}
 		require.Equal(t, 1, c.proxy.Replies().Cut)
 	})
+}
+
+// During a failover, others may change an execution before its committer reconnects. Only the server's record of the
+// retryable write then proves that the commit was applied, so a shared command must stay retryable.
+func TestRetryOfSharedUpdateConfirmsOverwrittenCommits(t *testing.T) {
+	t.Parallel()
+	c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts, options.Client().SetRetryWrites(true))
+	overwritten := c.startCommit(t.Context(), c.create("overwritten"), Changes{}, 1)
+	deleted := c.startCommit(t.Context(), c.create("deleted"), Changes{}, 2)
+	applied, loseReply := make(chan bson.Raw, 1), make(chan struct{})
+	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "update" || m.N != 2 {
+			return mongotest.Pass
+		}
+		applied <- m.Request
+		select {
+		case <-loseReply:
+		case <-t.Context().Done():
+		}
+		return mongotest.Cut
+	})
+	close(c.held)
+	require.False(t, (<-applied).Lookup("updates", "1", "hint", "_id").IsZero(), "the updates have no hint")
+	c.overwriteCommitID("overwritten")
+	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
+	close(loseReply)
+	require.NoError(t, errors.Join((<-overwritten).err, (<-deleted).err))
 }
 
 // The server applies a shared command, its reply is lost, and the server rejects the driver's retry.

@@ -57,6 +57,8 @@ func (s Updates) Probe(ctx context.Context, u Update) error {
 // toBulkWriteModel converts the update for a bulk write. A bulk write does not say which updates matched a
 // document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes
 // an upsert whose insert illegally changes _id.
+//
+// An updateMany would cost less, but is not retryable, so more lost replies would end in an unknown outcome.
 func (u Update) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(u.Change)+32))
 	update = append(update, u.Change[4:len(u.Change)-1]...)
