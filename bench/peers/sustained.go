@@ -75,9 +75,6 @@ func runSustained(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if b.rounds, err = roundsFromEnv(1); err != nil {
-		return err
-	}
 	// PostgreSQL starts only for a selected peer, so that CI need not install it.
 	if first := slices.IndexFunc(b.peers, func(p peer) bool { return p.server == nil }); first >= 0 {
 		postgres, err := startPostgres(ctx)
@@ -91,7 +88,7 @@ func runSustained(ctx context.Context) error {
 	}
 	return withCPUProfile(func() error {
 		for _, r := range b.groups[0].rows {
-			if err := plan.runRow(ctx, r, b.peers, b.rounds); err != nil {
+			if err := plan.runRow(ctx, r, b.peers); err != nil {
 				return err
 			}
 		}
@@ -100,7 +97,15 @@ func runSustained(ctx context.Context) error {
 }
 
 // runRow measures, prints and publishes one row, so that a later failure does not lose it.
-func (s sustainedPlan) runRow(ctx context.Context, r rowSpec, peers []peer, rounds int) error {
+func (s sustainedPlan) runRow(ctx context.Context, r rowSpec, peers []peer) error {
+	usualRounds := 1
+	if r.duration == 0 { // a backlog is short, so its result depends on when the server's checkpoint occurs
+		usualRounds = 3
+	}
+	rounds, err := roundsFromEnv(usualRounds)
+	if err != nil {
+		return err
+	}
 	peers = slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return r.jobs.of(p.name) == 0 })
 	versions, err := versionsOf(ctx, peers)
 	if err != nil || len(peers) == 0 {
