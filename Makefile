@@ -59,7 +59,7 @@ OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
 ALL_PKGS      = $(call list_packages,.)
 
 # The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
-RACE_PKGS = ./tests/flow ./tests/store ./outbox . ./flow $(addprefix ./internal/,runner batch notify limits sequence readahead mongox)
+RACE_PKGS = ./tests/flow ./tests/store ./outbox . ./flow $(addprefix ./internal/,runner batch notify limits sequence readahead scanbound mongox)
 
 # $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
 rerun = .bin/rerun $(1) .bin/$(2).json .bin/$(3).json $(TEST) $(3) $(4)

@@ -87,11 +87,11 @@ type claimRequest struct {
 	firstAttemptsOnly          bool
 	queuePosition              *claimQueuePosition
 	bound                      *scanbound.Bound // relays only
+	floor                      float64          // the value of bound for this claim; see document.DueRange.Floor
 	isExhaustive               bool             // an empty result must prove that nothing is due on any shard
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
 	skippedShard      bool // set by the claim: a shard did not answer a query in time
-	usedBound         bool // set by the claim: a query omitted the executions below bound
 }
 
 func (c *claimRequest) mustWaitForAllShards() bool { return c.isExhaustive && c.skippedShard }
@@ -131,7 +131,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	var pagesByOutcome [numPageOutcomes]int
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
 	for pagesByOutcome[pageContended] < maxClaimAttempts {
-		query.FirstAttempts, query.IDs, query.Except = c.firstAttemptsOnly, c.params.IDs, except
+		query.FirstAttempts, query.IDs, query.Except, query.Floor = c.firstAttemptsOnly, c.params.IDs, except, c.floor
 		page, err := s.claimPageOfDueExecutions(ctx, c, query)
 		if isClaimInterrupted(err) {
 			interrupted, err = err, nil
@@ -198,7 +198,7 @@ type claimPageResult struct {
 	foundCount            int     // number of executions that the query returned
 	attemptedLeaseCount   int     // number of executions that the write tried to lease
 	didRepairDocument     bool    // the claim fixed a malformed entry or a wrong due_at, so rereading the page may find more work
-	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found
+	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found; without any, firstDueAt is the present
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 	writeTimedOut         bool
@@ -207,13 +207,17 @@ type claimPageResult struct {
 
 // claimPageOfDueExecutions reads one page of due executions, and claims those that have pending entries.
 func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, query document.DueRange) (p claimPageResult, err error) {
-	docs, err := s.findDueExecutionsFromBound(ctx, c, query)
+	docs, err := s.findDueExecutions(ctx, c, query)
 	if query.Backwards {
 		slices.Reverse(docs)
 	}
+	p.firstDueAt = s.now()
 	if p.foundCount = len(docs); p.foundCount > 0 {
 		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
 		p.lastDueAt, _ = document.ReadSeconds(docs[p.foundCount-1].Lookup("due_at"))
+	}
+	if c.bound != nil && err == nil && query.IsHead() && !query.FirstAttempts && !c.skippedShard {
+		c.bound.Advance(document.Time(p.firstDueAt))
 	}
 	strays, docs := s.splitOffStrayLeases(docs)
 	var pending []claimableExecution
@@ -392,7 +396,7 @@ func (q *claimQueuePosition) advancePastPage(now float64, read document.DueRange
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.nextRange = q.chooseNextRangeToRead(read, page, limit)
-	if read.From == 0 && read.Skip == 0 {
+	if read.From == 0 && read.Skip == 0 && read.Floor <= 0 {
 		q.lastReadOfQueueStartAt = now
 	}
 	q.nextRange.Limit = limit

@@ -82,7 +82,8 @@ type RelayConfig struct {
 	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can
-	// receive notifications of new work from other processes, and 1 s otherwise.
+	// receive notifications of new work from other processes, and 1 s otherwise. A relay that takes 1,000 leases a minute
+	// looks for work with an old due time once a second, whatever this setting.
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
@@ -465,9 +466,9 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	}
 	now := r.store.now()
 	from, _ := r.bound.Current()
-	first, err := r.nextDueAt(ctx, boundInSeconds(from))
+	first, err := r.nextDueAt(ctx, document.Seconds(from))
 	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep
-	// the short interval while any execution is overdue.
+	// the short interval while any execution is overdue. The poll at the bound's expiry finds those below the bound.
 	if err == nil && first > now && r.store.notifier.IsListening() {
 		interval = r.pollIntervalWhileListening
 	}

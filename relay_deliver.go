@@ -299,6 +299,9 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 			r.reportLeaseLost(sc.lease, err)
 			return
 		}
+		if timers := sc.lease.Timers; len(timers) > 0 { // further overdue timers must not wait for the bound after each lease
+			r.bound.Include(timers[0].FireAt)
+		}
 		onSuccess()
 		if definition := sc.latestDefinitionID(); !r.servesDefinition(definition) {
 			r.store.wakeRelays(sc.lease.ExecutionID, &definition, r.store.now())

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/runner"
@@ -31,6 +32,7 @@ func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (lea
 	if c.params, err = r.claimParams(); err != nil {
 		return nil, false, err
 	}
+	c.floor = document.Seconds(r.bound.BeginScan(r.store.systemTime(), r.store.cfg.Clock.Now()))
 	leases, err = r.store.claimWithRetry(withoutSession(ctx), c)
 	r.scheduleClaimBelowBound(c, d.IsDrain)
 	if c.skippedShard {
@@ -40,6 +42,18 @@ func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (lea
 		r.reportClaimed(l)
 	}
 	return leases, c.moreExecutionsDue, wrapDriverError("claim", "", err)
+}
+
+// scheduleClaimBelowBound ensures that a later claim reads the executions that c has omitted.
+func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
+	from, expiresAt := r.bound.Current()
+	switch usedBound := c.floor > 0; {
+	case usedBound && isDrain && !c.moreExecutionsDue: // Drain does not poll, so it must claim again at once
+		r.bound.Reset()
+		c.moreExecutionsDue = true
+	case usedBound || !from.IsZero():
+		r.runner.WakeAt(time.Now().Add(expiresAt.Sub(r.store.systemTime())))
+	}
 }
 
 func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {

@@ -42,6 +42,22 @@ var commandsTests = tests{
 		require.EqualValues(t, many, n)
 		require.NotContains(t, sent.Names(), "getMore")
 	},
+	"PublishUpsertsOnlyAGivenID": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
+		s, sent := b.monitoredStore(t)
+		bus, err := outbox.NewBus(s, outbox.BusConfig{})
+		require.NoError(t, err)
+		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
+		for id, want := range map[string]string{"": "insert", "given": "update"} {
+			require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
+				sent.Reset()
+				return bus.Publish(ctx, outbox.PublishOptions{ID: id}, placed{})
+			}))
+			inside, _ := sentNames(sent)
+			require.Equal(t, []string{want, "insert"}, inside[:2])
+		}
+		require.Equal(t, 2, drain(t, bus))
+	},
 	"ClaimAndComplete": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "sends many commands")
 		s, sent := b.monitoredStore(t)

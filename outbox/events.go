@@ -40,6 +40,7 @@ func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessa
 
 // writeEvents stores the new events and returns the messages that still need deliveries. If a concurrent
 // transaction stores the same event, the server reports a write conflict, never a duplicate key error.
+// If known is not nil, it has every stored event among entries, so the others are inserted.
 func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	if known != nil {
 		err = s.insertNewEvents(ctx, entries, known)

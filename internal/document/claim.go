@@ -55,7 +55,7 @@ type DueRange struct {
 	Limit         int
 }
 
-// IsHead reports whether the range starts with the execution that has been due longest, and excludes none by ID.
+// IsHead reports whether the range starts with the execution that has been due longest, apart from Floor, and excludes none by ID.
 func (r DueRange) IsHead() bool {
 	return r.From == 0 && r.Skip == 0 && !r.Backwards && len(r.Except) == 0
 }
@@ -78,13 +78,8 @@ func dueIndexHint(definitions []string, ids IDRange) any {
 // DueQuery returns a query for executions to claim, with their pending entries, in due_at order. An execution
 // can have a past due_at while a lease or backoff blocks it. If the block ends within a minute, the query
 // skips the execution. Otherwise it is returned, so that the caller can postpone due_at and spare later
-// scans.
-func DueQuery(now float64, definitions []string, dueRange DueRange) Query {
-	return boundedDueQuery(now, definitions, dueRange)
-}
-
-// boundedDueQuery is DueQuery with further conditions on due_at.
-func boundedDueQuery(now float64, definitions []string, dueRange DueRange, conditions ...bson.E) Query {
+// scans. Any conditions restrict due_at further.
+func DueQuery(now float64, definitions []string, dueRange DueRange, conditions ...bson.E) Query {
 	bounds, order := append(bson.D{e("$lte", now)}, conditions...), 1
 	if from := max(dueRange.From, dueRange.Floor); from > 0 {
 		bounds = append(bounds, e("$gte", from))
@@ -112,20 +107,20 @@ type TiedQueries struct {
 
 // Earlier returns the query for the executions that are due before DueAt.
 func (t TiedQueries) Earlier() Query {
-	return boundedDueQuery(t.Now, t.Definitions, t.Page, e("$lt", t.DueAt))
+	return DueQuery(t.Now, t.Definitions, t.Page, e("$lt", t.DueAt))
 }
 
 // IDs returns the query for the IDs of the first limit executions that are due at DueAt.
 func (t TiedQueries) IDs(limit int) Query {
 	t.Page.Limit = limit
-	return boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
+	return DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
 }
 
 // ByID returns the query for those results of IDs that still match. Its results are unordered. Without the hint, the planner
 // may scan everything that is due.
 func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 	t.Page.IDs = IDRange{} // the IDs are already in the range
-	q := boundedDueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
+	q := DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
 	return Query{Filter: append(AnyRawID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
 }
 

@@ -58,7 +58,7 @@ type ties struct {
 }
 
 // Read returns the result of document.DueQuery, except that it may choose others among executions with equal due times.
-// A page that is not full is always the result of that query itself, so it proves that nothing else is due.
+// A page that is not full is always the result of that query itself, so it proves that nothing else in the range is due.
 // It does not read ahead for a claimer that has left the head of the queue to avoid other claimers.
 func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions []string, page document.DueRange) ([]bson.Raw, error) {
 	if !page.IsHead() || !r.mu.TryLock() { // a concurrent claim must not wait for this one's queries

@@ -142,7 +142,12 @@ func TestTiedQueriesUseIndexes(t *testing.T) {
 		"range":       {Page: document.DueRange{IDs: document.IDRange{From: "x"}, FirstAttempts: true}},
 	} {
 		tied.Now, tied.DueAt, tied.Page.Limit = 2*tiedDueAt, tiedDueAt, limit
-		for name, q := range map[string]document.Query{"earlier": tied.Earlier(), "IDs": tied.IDs(limit), "by ID": tied.ByID(ids[300-limit:])} {
+		bounded := tied
+		bounded.Page.Floor = tiedDueAt
+		for name, q := range map[string]document.Query{
+			"earlier": tied.Earlier(), "IDs": tied.IDs(limit), "by ID": tied.ByID(ids[300-limit:]),
+			"page from a bound": document.DueQuery(tied.Now, tied.Definitions, bounded.Page), "IDs from a bound": bounded.IDs(limit),
+		} {
 			find := bson.D{{Key: "find", Value: "executions"}, {Key: "filter", Value: q.Filter}, {Key: "limit", Value: q.Limit}}
 			for _, option := range (bson.D{{Key: "projection", Value: q.Fields}, {Key: "sort", Value: q.Sort}, {Key: "hint", Value: q.Hint}}) {
 				if option.Value != nil {
