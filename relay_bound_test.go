@@ -28,7 +28,9 @@ type busyRelay struct {
 
 func newBusyRelay(t *testing.T) *busyRelay {
 	mongotest.SkipIfShort(t, "sends many commands")
-	b := &busyRelay{backlog: newBacklog(t, 1), fired: make(chan Timer, 1000)}
+	// A pooled database could get a late notification from its previous test.
+	b := &busyRelay{backlog: newBacklogIn(t, 1, mongotest.Standalone(t).Database), fired: make(chan Timer, 1000)}
+	require.NoError(t, b.store.Setup(t.Context()))
 	b.store.systemTime = func() time.Time { return backlogStart.Add(time.Duration(b.lifetimes.Load()) * scanbound.Lifetime) }
 	relay, err := b.store.NewRelay(Handlers{
 		Outbox: func(context.Context, OutboxEntry) error { return nil },
@@ -107,15 +109,18 @@ func TestNotificationAndReleaseLowerTheBound(t *testing.T) {
 func TestIdleRelayPollsWhenItsBoundExpires(t *testing.T) {
 	t.Parallel()
 	b := newBusyRelay(t)
-	const timers = document.MaxLeaseEntries + 1 // the second lease must not need another expiry
-	b.hideTimers("a", timers)
+	// Later leases must not need another expiry. A relay claims one woken execution by ID, so the test needs several.
+	const executions, timersEach = 3, 2*document.MaxLeaseEntries + 1
+	for i := range executions {
+		b.hideTimers(fmt.Sprint(i), timersEach)
+	}
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { assert.NoError(t, b.source.Run(t.Context())) })
 	require.Eventually(t, b.store.notifier.IsListening, mongotest.Timeout, time.Millisecond)
 	require.Never(t, func() bool { return len(b.fired) > 0 }, 300*time.Millisecond, 10*time.Millisecond)
 	b.lifetimes.Add(1)
-	require.Eventually(t, func() bool { return len(b.fired) == timers }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(t, func() bool { return len(b.fired) == executions*timersEach }, mongotest.Timeout, time.Millisecond)
 }
 
 func TestBoundedPageDoesNotPostponeTheReturnToTheQueueHead(t *testing.T) {

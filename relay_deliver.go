@@ -76,7 +76,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 		return
 	}
 	if isEnded, _ := sc.leaseEndedByCommit(); isEnded {
-		sc.schedulerJob.Done()
+		sc.schedulerJob.DoneAndEmpty()
 		return
 	}
 	if next := r.reuseLeaseForNewEntries(sc, p.deliveredUnackedKeys); next != nil {

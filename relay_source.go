@@ -8,6 +8,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/scanbound"
 )
 
 type relayLeaseSource struct{ *Relay }
@@ -51,8 +52,10 @@ func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 	case usedBound && isDrain && !c.moreExecutionsDue: // Drain does not poll, so it must claim again at once
 		r.bound.Reset()
 		c.moreExecutionsDue = true
-	case usedBound || !from.IsZero():
+	case usedBound:
 		r.runner.WakeAt(time.Now().Add(expiresAt.Sub(r.store.systemTime())))
+	case !from.IsZero(): // c has set the bound; wait from now, so that slow polls do not follow each other without a pause
+		r.runner.WakeAt(time.Now().Add(scanbound.Lifetime))
 	}
 }
 

@@ -16,6 +16,7 @@ type Job struct {
 	shutdown        *shutdownContexts
 	clock           func() time.Time
 	onLeaseFinished func(due bool)
+	leftNoWork      bool
 	currentAttempt  atomic.Pointer[handlerAttempt] // nil while no handler is running
 }
 
@@ -44,5 +45,12 @@ func (j *Job) CleanupContext() context.Context {
 // interrupted it.
 func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
-// Done reports that the lease is finished. Either Done or DoneButDue must be called exactly once.
+// DoneAndEmpty is like Done, but for a lease that has left no work, not even for later. That saves a poll, which would
+// step over the deleted index keys of all recent handovers: they lie in the future, where no lower bound can skip them.
+func (j *Job) DoneAndEmpty() {
+	j.leftNoWork = true
+	j.Done()
+}
+
+// Done reports that the lease is finished. Done or one of its variants must be called exactly once.
 func (j *Job) Done() { j.onLeaseFinished(false) }

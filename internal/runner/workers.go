@@ -137,7 +137,9 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 		st.wakeLocked(held.ID)
 		st.earliestDueTimeToNotifyPeersOf = earlierTime(st.earliestDueTimeToNotifyPeersOf, now)
 	}
-	st.pollNoLaterThanLocked(now.Add(minPollInterval)) // the finished work may have scheduled a retry or timer that is due soon
+	if !held.leftNoWork { // the finished work may have scheduled a retry or timer that is due soon
+		st.pollNoLaterThanLocked(now.Add(minPollInterval))
+	}
 	st.mu.Unlock()
 	if due && st.callerCtx.Err() != nil { // this runner is stopping and will not claim the work
 		st.source.Notify() // holding st.mu here could deadlock: the notifier calls Wake, which locks st.mu

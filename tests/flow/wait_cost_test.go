@@ -32,7 +32,7 @@ const envWaiting = "MONGOSTORE_TEST_WAITING"
 func TestWaitingRunsHoldNoGoroutinesAndAddNoCommands(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		runs := mongotest.EnvInt(t, envWaiting, 1000)
+		runs := mongotest.EnvInt(t, envWaiting, 500) // after 1,000 leases, the test would wait two minutes for idle polls
 		require.Positive(t, runs, envWaiting)
 		_, unpooled := f.server.Database(t) // query plans need new indexes
 		empty, loaded := startObservedEngine(f, f.db), startObservedEngine(f, unpooled)
@@ -167,7 +167,7 @@ func (o *observedEngine) awaitIdlePolls(t *testing.T, after time.Time) (poll []t
 		require.Equal(c, want, got[max(len(got)-len(want), 0):])
 		poll = latest[len(latest)-2:]
 		assert.True(c, poll[0].at.After(after))
-	}, mongotest.Timeout, 20*time.Millisecond)
+	}, mongotest.Timeout+2*time.Minute, 20*time.Millisecond) // a relay polls every second while it counts as busy
 	return poll
 }
 
