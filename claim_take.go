@@ -94,7 +94,7 @@ func executionIDs(leases []*Lease) []string {
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
-		entries := document.NewEntrySet(to-from, s.claims.claimsMatchByCommit.isAllowed(now))
+		entries := document.EmptyEntrySet(to-from, s.claims.claimsMatchByCommit.isAllowed(now))
 		for _, l := range read[from:to] {
 			entries.Add(l.ExecutionID, storedKeysOfEntries(l.entries()), l.observed)
 		}

@@ -196,7 +196,7 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 
 // buildFinishUpdate returns the filter and update that finish a group of leases, given by their indexes.
 func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUpdate, group []int, now float64) (filter bson.D, update any) {
-	acked := document.NewEntrySet(len(group), s.claims.completionsMatchByCommit.isAllowed(now))
+	acked := document.EmptyEntrySet(len(group), s.claims.completionsMatchByCommit.isAllowed(now))
 	tokens := make([]string, 0, len(group))
 	for _, i := range group {
 		acked.Add(leases[i].ExecutionID, finishUpdates[i].ackedKeys, leases[i].observed)

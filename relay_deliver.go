@@ -76,7 +76,7 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 		return
 	}
 	if isEnded, _ := sc.leaseEndedByCommit(); isEnded {
-		sc.schedulerJob.DoneAndEmpty()
+		r.endJobWithoutWork(sc.schedulerJob)
 		return
 	}
 	if next := r.reuseLeaseForNewEntries(sc, p.deliveredUnackedKeys); next != nil {
@@ -84,6 +84,16 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 		return
 	}
 	r.completeLease(sc, p.deliveredUnackedKeys)
+}
+
+// endJobWithoutWork ends a job whose execution has nothing left to deliver. A relay with a lower bound polls every second
+// anyway. Any other relay polls soon, to find work that has woken nobody, such as a commit in the handler's transaction.
+func (r *Relay) endJobWithoutWork(job *runner.Job) {
+	if from, _ := r.bound.Current(); from.IsZero() {
+		job.Done()
+		return
+	}
+	job.DoneAndEmpty()
 }
 
 // isLeaseTimeLimitReached reports whether the lease has been in use too long to start another entry.

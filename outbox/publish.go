@@ -95,7 +95,8 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		strict := appendOptions{isStrict: true} // the relay always resends the same payload, so a different payload means that two events share an ID
+		// The relay always resends the same payload, so a different payload means that two events share an ID.
+		strict := appendOptions{isStrict: true}
 		err := b.store.joinOrTransact(ctx, txnRetries{store: b.store, holdsWorker: true}, func(ctx context.Context) error {
 			return b.store.appendMessages(ctx, []Message{m}, strict)
 		})

@@ -55,7 +55,7 @@ func AckUpdate(keys []Key, record bool) bson.A {
 			last = append(last, e(ackedTimersField+"."+name, true))
 		}
 	}
-	return bson.A{op("$set", removeAckedEntries(anonymousEntrySet(keys...))), op("$set", last)}
+	return bson.A{op("$set", removeAckedEntries(newEntrySet(keys...))), op("$set", last)}
 }
 
 func leasedTimerNames(keys []Key) (names []string) {

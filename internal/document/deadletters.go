@@ -28,11 +28,11 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	}
 	var set bson.D
 	if k.Kind == Timers {
-		rest := removeTimersFrom("timers", "$$this.v", anonymousEntrySet(k))
+		rest := removeTimersFrom("timers", "$$this.v", newEntrySet(k))
 		letter = append(letter, e("path", literal(k.Path)), e("fire_at", k.At), e("carried", k.timerMetadataExpr()))
 		set = bson.D{
 			addDeadLetters(cond(compare(rest.Value, "$ne", "$timers"), bson.A{letter}, bson.A{})), rest,
-			removeTimersFrom("timers_carried", "$$this.v.at", anonymousEntrySet(k)),
+			removeTimersFrom("timers_carried", "$$this.v.at", newEntrySet(k)),
 		}
 	} else {
 		matches := filterExpr(orEmptyArray("$"+k.Kind.Field()), compare("$$this.seq", "$eq", k.Seq))
@@ -44,7 +44,7 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 	// tag, which lets the holder's ack delete it. The holder has now given up too, so remove the tag.
 	if params.ByHolder {
 		permanent := withoutField("in_flight", "$$this")
-		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), anonymousEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
+		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
 	}
 	if !k.Leased {
 		stages = slices.Concat(bson.A{r.stageToStoreNextEntryIDInLease()}, stages, r.updateBackoffAndDueAtStages(now))

@@ -121,7 +121,8 @@ func (r *Rules) ActiveParentsQuery(docs []bson.Raw, now float64) (q Query, ok bo
 		}
 	}
 	running := or(and(not(neverCommittedExpr), not(isTimeExpr("$finished_at"))), r.mustNotPurgeExpr(now))
-	return Query{Filter: append(AnyRawID(parents), e("$expr", running)), Fields: bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}}, len(parents) > 0
+	fields := bson.D{e("spawns.child_id", 1), e("dead.entry.child_id", 1)}
+	return Query{Filter: append(AnyRawID(parents), e("$expr", running)), Fields: fields}, len(parents) > 0
 }
 
 // ChildIDs returns the IDs of the children that the parent's pending or dead-lettered spawns would create.

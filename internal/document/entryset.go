@@ -45,8 +45,8 @@ type executionEntries struct {
 	observed Observed
 }
 
-// NewEntrySet returns an empty set with space for n executions.
-func NewEntrySet(n int, mayMatchByCommit bool) *EntrySet {
+// EmptyEntrySet returns an empty set with space for n executions.
+func EmptyEntrySet(n int, mayMatchByCommit bool) *EntrySet {
 	return &EntrySet{
 		MayMatchByCommit: mayMatchByCommit,
 		executionIDs:     make([]string, 0, n), executions: make([]*executionEntries, 0, n), indexByID: make(map[string]int, n),
@@ -70,8 +70,8 @@ func (s *EntrySet) Add(id string, keys []Key, observed Observed) {
 // IDs returns the IDs of the executions in the set.
 func (s *EntrySet) IDs() []string { return s.executionIDs }
 
-// anonymousEntrySet returns a set without an execution ID, for an update whose filter selects a single execution.
-func anonymousEntrySet(keys ...Key) *EntrySet {
+// newEntrySet returns a set without an execution ID, for an update whose filter selects a single execution.
+func newEntrySet(keys ...Key) *EntrySet {
 	return &EntrySet{executionIDs: []string{""}, executions: []*executionEntries{{keys: keys}}}
 }
 

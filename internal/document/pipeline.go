@@ -47,7 +47,7 @@ func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
 		stages = append(stages, op("$set", op("trace_next", nextTraceIndexExpr)))
 	}
 	if c.RemovesDeadLetters {
-		stages = append(stages, op("$set", bson.D{removeDeadLetters(anonymousEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
+		stages = append(stages, op("$set", bson.D{removeDeadLetters(newEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
 	}
 	stages = append(stages, op("$set", r.pipelineSetFields(c)))
 	unset, dollarTimers := r.fieldsToRemoveInPipeline(c)

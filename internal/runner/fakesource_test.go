@@ -36,6 +36,8 @@ type fakeJob struct {
 
 // fakeSource is an in-memory Source that several runners share. It must be created inside a synctest bubble.
 type fakeSource struct {
+	leavesNoWork bool // jobs end with DoneAndEmpty
+
 	start      time.Time
 	latency    time.Duration // added to every command
 	claimDelay time.Duration // extra latency of a claim
@@ -204,6 +206,9 @@ func (src *fakeSource) Work(run *runner.Job, j *fakeJob) {
 		src.handle(run, j)
 	}
 	ctx, done := run.CleanupContext(), run.Done
+	if src.leavesNoWork {
+		done = run.DoneAndEmpty
+	}
 	if run.Context().Err() != nil {
 		done = run.DoneButDue
 	}

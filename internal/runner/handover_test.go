@@ -52,6 +52,23 @@ func TestReservationsAreLimitedToFreeWorkers(t *testing.T) {
 	})
 }
 
+func TestOnlyLeaseThatMayLeaveWorkCausesPoll(t *testing.T) {
+	t.Parallel()
+	for _, leavesNoWork := range []bool{false, true} {
+		simulate(t, time.Millisecond, func(t *testing.T, src *fakeSource) {
+			src.leavesNoWork = leavesNoWork
+			r, stop := src.idleRunner(t, runner.Config{})
+			time.Sleep(7 * time.Second) // the next poll is now over 4 s away
+			unannounced := src.add(1, fakeJob{duration: time.Millisecond})[0]
+			_, isHandedOver := src.commit(r, time.Millisecond)
+			require.True(t, isHandedOver)
+			time.Sleep(time.Second)
+			stop()
+			require.Equal(t, leavesNoWork, src.copyOf(unannounced).runs == 0)
+		})
+	}
+}
+
 func TestCommitsDoNotOvertakeWaitingWork(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

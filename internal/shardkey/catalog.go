@@ -71,8 +71,8 @@ const reshardAdvice = "; change it with reshardCollection"
 // Setup and the doctor subcommand report a sharded store without Config.SeqBlock in these words.
 const (
 	SeqBlockProblem = "the store is sharded but Config.SeqBlock is not above 1, so a counter on one shard limits commits that emit or spawn"
-	SeqBlockAdvice  = "stop all processes, then start them with SeqBlock 1000; sequence numbers will then increase only within each execution; " +
-		"leave SeqBlock unset while the Python library harel writes to the store"
+	SeqBlockAdvice  = "stop all processes, then start them with SeqBlock 1000 (but not while the Python library harel writes); " +
+		"sequence numbers will then increase only within each execution"
 )
 
 // Shards returns the sorted names of the shards of db's cluster, except those that are being removed.
