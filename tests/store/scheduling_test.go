@@ -260,27 +260,48 @@ func (b *bundle) largestClaim(t *testing.T, n int, cfg mongostore.RelayConfig) (
 	return largest
 }
 
-// requireFairScheduling checks that two executions with long backlogs do not starve a third. Each handler
-// call takes 200 ms.
+// requireFairScheduling checks that two executions with long backlogs do not starve a third.
 func requireFairScheduling(t *testing.T, b *bundle, long mongostore.Changes) {
-	b.enqueue(t, long, "long-1", "long-2")
+	// If the machine pauses, the relay releases its prefetched leases, and the next claim can overtake that write.
+	// Such a round says nothing about the order of the queue.
+	for _, round := range numberedIDs("round", 10) {
+		if calls, wasReleased := drainBehindBacklogs(t, b, round, long); !wasReleased {
+			require.LessOrEqual(t, calls, 2*6, "calls before the waiting execution")
+			return
+		}
+	}
+	require.Fail(t, "the relay released the waiting execution in every round")
+}
+
+// drainBehindBacklogs drains two executions with long backlogs, and a third that waits behind them. Each handler call
+// takes 200 ms. It returns the number of calls before the third, and whether the relay released the third unstarted.
+func drainBehindBacklogs(t *testing.T, b *bundle, prefix string, long mongostore.Changes) (callsBefore int, wasReleased bool) {
+	b.enqueue(t, long, prefix+"-long-1", prefix+"-long-2")
 	var inOrder []string
 	for _, l := range b.claim(t, 2) {
 		inOrder = append(inOrder, entryIDs(entriesOf(l))...)
 		require.NoError(t, b.store.Release(t.Context(), l))
 		b.clock.Advance(time.Millisecond)
 	}
-	b.enqueue(t, emitN(1), "waiting")
+	waiting := prefix + "-waiting"
+	b.enqueue(t, emitN(1), waiting)
 	var calls callLog
-	drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 1}, func(ctx context.Context, e mongostore.Entry) error {
+	var claims atomic.Int64
+	countClaims := func(e mongostore.RelayEvent) {
+		if e.What == "claimed" && e.Key == waiting {
+			claims.Add(1)
+		}
+	}
+	drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 1, Observe: countClaims}, func(ctx context.Context, e mongostore.Entry) error {
 		b.clock.Advance(200 * time.Millisecond)
 		return calls.accept(ctx, e)
 	}))
-	require.LessOrEqual(t, slices.Index(calls.owners(), "waiting"), 2*6, "calls before the waiting execution")
+	require.Contains(t, calls.owners(), waiting)
 
-	got := slices.DeleteFunc(calls.all(), func(e mongostore.Entry) bool { return ownerOf(e) == "waiting" })
+	got := slices.DeleteFunc(calls.all(), func(e mongostore.Entry) bool { return ownerOf(e) == waiting })
 	slices.SortStableFunc(got, func(x, y mongostore.Entry) int { return strings.Compare(ownerOf(x), ownerOf(y)) })
 	require.Equal(t, inOrder, entryIDs(got), "each once, in order")
+	return slices.Index(calls.owners(), waiting), claims.Load() > 1
 }
 
 // requireCheapRetries lets the entry at an index fail three times, among 3 spawns, 100 events of 20 KB and
