@@ -99,6 +99,23 @@ var schedulingTests = tests{
 		requireFairScheduling(t, b, ch)
 	},
 
+	"AnExecutionMovesToTheEndOfTheQueueAfterItsTimeSlice": func(t *testing.T, b *bundle) {
+		b.enqueue(t, emitN(2), "long-events")
+		b.enqueue(t, timerChanges(arm("first", 1), arm("second", 2)), "long-timers")
+		b.enqueue(t, emitN(1), "waiting")
+		for range 2 { // each relay stops after one time slice, so that it prefetches nothing
+			ctx, stop := context.WithCancel(t.Context())
+			cfg := mongostore.RelayConfig{Workers: 1, StopTimeout: time.Hour}
+			_, err := newRelay(t, b.store, cfg, func(context.Context, mongostore.Entry) error {
+				b.clock.Advance(2 * time.Second)
+				stop()
+				return nil
+			}).Drain(ctx)
+			require.ErrorIs(t, err, context.Canceled)
+		}
+		require.Equal(t, []string{"waiting", "long-timers", "long-events"}, leasedIDs(b.claim(t, 3)))
+	},
+
 	"ASteadyFlowOfSlowEventsDoesNotStarveATimer": func(t *testing.T, b *bundle) {
 		for _, backlog := range []int{1, 3} {
 			ch := emitN(backlog)
