@@ -100,9 +100,11 @@ var schedulingTests = tests{
 	},
 
 	"AnExecutionMovesToTheEndOfTheQueueAfterItsTimeSlice": func(t *testing.T, b *bundle) {
-		b.enqueue(t, emitN(2), "long-events")
-		b.enqueue(t, timerChanges(arm("first", 1), arm("second", 2)), "long-timers")
-		b.enqueue(t, emitN(1), "waiting")
+		ids := b.idsOnOneShard(t, 3) // a claim skips a slow shard, which would change the order
+		longEvents, longTimers, waiting := ids[0], ids[1], ids[2]
+		b.enqueue(t, emitN(2), longEvents)
+		b.enqueue(t, timerChanges(arm("first", 1), arm("second", 2)), longTimers)
+		b.enqueue(t, emitN(1), waiting)
 		for range 2 { // each relay stops after one time slice, so that it prefetches nothing
 			ctx, stop := context.WithCancel(t.Context())
 			cfg := mongostore.RelayConfig{Workers: 1, StopTimeout: time.Hour}
@@ -113,7 +115,7 @@ var schedulingTests = tests{
 			}).Drain(ctx)
 			require.ErrorIs(t, err, context.Canceled)
 		}
-		require.Equal(t, []string{"waiting", "long-timers", "long-events"}, leasedIDs(b.claim(t, 3)))
+		require.Equal(t, []string{waiting, longTimers, longEvents}, leasedIDs(b.claim(t, 3)))
 	},
 
 	"ASteadyFlowOfSlowEventsDoesNotStarveATimer": func(t *testing.T, b *bundle) {
@@ -309,7 +311,8 @@ func drainBehindBacklogs(t *testing.T, b *bundle, prefix string, long mongostore
 			claims.Add(1)
 		}
 	}
-	drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: 1, Observe: countClaims}, func(ctx context.Context, e mongostore.Entry) error {
+	cfg := mongostore.RelayConfig{Workers: 1, Observe: countClaims}
+	drain(t, newRelay(t, b.store, cfg, func(ctx context.Context, e mongostore.Entry) error {
 		b.clock.Advance(200 * time.Millisecond)
 		return calls.accept(ctx, e)
 	}))
