@@ -297,7 +297,9 @@ func requireFairScheduling(t *testing.T, b *bundle, long mongostore.Changes) {
 func drainBehindBacklogs(t *testing.T, b *bundle, prefix string, long mongostore.Changes) (callsBefore int, wasReleased bool) {
 	b.enqueue(t, long, prefix+"-long-1", prefix+"-long-2")
 	var inOrder []string
-	for _, l := range b.claim(t, 2) {
+	leases := b.claim(t, 2) // in no defined order, if their due times are equal
+	slices.SortFunc(leases, func(x, y *mongostore.Lease) int { return strings.Compare(x.ExecutionID, y.ExecutionID) })
+	for _, l := range leases {
 		inOrder = append(inOrder, entryIDs(entriesOf(l))...)
 		require.NoError(t, b.store.Release(t.Context(), l))
 		b.clock.Advance(time.Millisecond)
