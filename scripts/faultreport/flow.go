@@ -38,14 +38,16 @@ var flowGroups = []struct {
 		{"interrupted_attempts", "interrupted attempts"},
 		{"discarded_results", "discarded results"},
 	}},
-	{"Violations", []flowCount{
-		{"unfinished", "runs not `DONE`"},
-		{"dead_letters", "dead letters"},
-		{"wrong_results", "calls without exactly one result"},
-		{"wrong_keys", "steps without exactly one key of their own"},
-		{"wrong_transactions", "transactions not applied exactly once"},
-		{"wrong_signals", "signals not consumed exactly once"},
-	}},
+	{"Violations", flowViolations},
+}
+
+var flowViolations = []flowCount{
+	{"unfinished", "runs not `DONE`"},
+	{"dead_letters", "dead letters"},
+	{"wrong_results", "calls without exactly one result"},
+	{"wrong_keys", "steps without exactly one key of their own"},
+	{"wrong_transactions", "transactions not applied exactly once"},
+	{"wrong_signals", "signals not consumed exactly once"},
 }
 
 func (r *report) addFlow(topology string, line []byte) error {
@@ -62,6 +64,25 @@ func (r *report) addFlow(topology string, line []byte) error {
 	}
 	r.flows[topology] = rec
 	return nil
+}
+
+// flowHeadline returns the sentences for the README, over all topologies. It hides no violation and no repeated step.
+func (r *report) flowHeadline() string {
+	sum, hasFailed := map[string]int64{}, false
+	for _, rec := range r.flows {
+		for field, value := range rec {
+			n, _ := value.(float64)
+			sum[field] += int64(n)
+		}
+		hasFailed = hasFailed || rec["failed"] == true
+	}
+	result := "Every run finished, and every step stored exactly one result."
+	if hasFailed || slices.ContainsFunc(flowViolations, func(c flowCount) bool { return sum[c.field] > 0 }) {
+		result = "**The test failed.**"
+	}
+	return fmt.Sprintf("Workflows were tested with %s under %s, %s and %s. %s The faults made %s execute again.",
+		count(sum["runs"], "runs"), count(sum["worker_kills"], "worker kills"), count(sum["server_kills"], "server kills"),
+		count(sum["lost_replies"], "lost replies"), result, count(sum["interrupted_attempts"]+sum["discarded_results"], "step attempts"))
 }
 
 // flowResults has a list for each topology.

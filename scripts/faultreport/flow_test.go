@@ -28,6 +28,17 @@ func TestFlowResultsHaveAListPerTopology(t *testing.T) {
 	require.Contains(t, both, " 2 calls without exactly one result")
 }
 
+func TestFlowHeadlineHidesNoViolation(t *testing.T) {
+	t.Parallel()
+	require.Equal(t, "Workflows were tested with 10,000 runs under 70 worker kills, 5 server kills and 900 lost replies. "+
+		"Every run finished, and every step stored exactly one result. The faults made 1,100 step attempts execute again.",
+		parseReport(t, flowRecords).flowHeadline())
+	for clean, failed := range map[string]string{"false": "true", `"wrong_signals":0`: `"wrong_signals":1`} {
+		second := strings.NewReplacer("replica set", "standalone", clean, failed).Replace(flowRecords)
+		require.Regexp(t, `20,000 runs .* \*\*The test failed\.\*\*`, parseReport(t, flowRecords+second).flowHeadline())
+	}
+}
+
 func TestFlowRecordNeedsEveryCount(t *testing.T) {
 	t.Parallel()
 	renamed := strings.Replace(flowRecords, "wrong_keys", "other", 1)

@@ -19,15 +19,16 @@ var limitsCounts = []flowCount{
 	{"exceeded_quotas", "exceeded quotas"},
 	{"unfinished", "unfinished runs"},
 	{"leaked_slots", "leaked slots"},
-	{"outlived_leases", "attempts that outlived their leases"},
-	{"repeated_attempts", "repeated after crashes"},
+	{"outlived_leases", "attempts that continued after their worker had lost its lease"},
+	{"repeated_attempts", "attempts that were repeated after a crash"},
 	{"split_runs", "more runs"},
-	{"holder_records", "holder records"},
-	{"leaked_records", "leaked records"},
+	{"holder_records", "documents to track slots"},
+	{"leaked_records", "of them behind"},
 }
 
-const limitsSentences = "On a %s, %s with %s, %s and %s had %s, %s and %s. The exceptions were %s and %s. " +
-	"These results also cover %s under split limits, with at least %s and %s."
+const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s. " +
+	"A quota is allowed to be exceeded in two cases, so the test exempted %s, and %s. " +
+	"The split limits passed the same checks with %s. They created at least %s, and left %s."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

@@ -1,4 +1,4 @@
-// Faultreport generates the results in docs/reliability.md, the headline in the README and the table of injected bugs
+// Faultreport generates the results in docs/reliability.md, the headlines in the README and the table of injected bugs
 // in tests/README.md, from the reports of the fault suite.
 //
 //	go run ./scripts/faultreport [-page docs/reliability.md] [-readme README.md] [-tests tests/README.md] FILE...
@@ -25,7 +25,7 @@ type pages struct{ reliability, readme, tests string }
 func main() {
 	var out pages
 	flag.StringVar(&out.reliability, "page", "docs/reliability.md", "the `file` for the summary and the results")
-	flag.StringVar(&out.readme, "readme", "README.md", "the `file` for the headline")
+	flag.StringVar(&out.readme, "readme", "README.md", "the `file` for the headlines")
 	flag.StringVar(&out.tests, "tests", "tests/README.md", "the `file` for the table of injected bugs")
 	flag.Parse()
 	if flag.NArg() == 0 {
@@ -60,7 +60,10 @@ func (r *report) write(out pages) error {
 		errs = append(errs, markdown.WriteBlock(out.reliability, "sharded", r.shardedTable()))
 	}
 	if len(r.flows) > 0 {
-		errs = append(errs, markdown.WriteBlock(out.reliability, "flow", r.flowResults()))
+		errs = append(errs,
+			markdown.WriteBlock(out.reliability, "flow", r.flowResults()),
+			markdown.WriteBlock(out.readme, "flow-headline", markdown.Wrap(r.flowHeadline(), lineWidth)+"\n"),
+		)
 	}
 	if len(r.limits) > 0 {
 		errs = append(errs, markdown.WriteBlock(out.reliability, "limits", r.limitsResults()))

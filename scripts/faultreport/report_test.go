@@ -41,7 +41,7 @@ func TestRecordsAreSummedByKind(t *testing.T) {
 	require.NotContains(t, table, "full disks", "this kind has no records")
 	require.Contains(t, r.historyTable(), "| server kills | 15 | 2 | 3 | 21 | 1 | 4 |\n")
 	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` |\n")
-	require.Equal(t, "Under injected server crashes, failovers, lost replies and other faults, "+
+	require.Equal(t, "The store and the outbox were tested under injected server crashes, failovers, lost replies and other faults: "+
 		"3 of 2,617 acknowledged operations were lost or applied twice, and **other checks failed**. "+
 		"History checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
 		strings.ReplaceAll(r.summary(), "\n", " "))
@@ -81,9 +81,10 @@ func TestPoolWaitsAreNotFaults(t *testing.T) {
 func TestHeadlineOmitsFaultsThatWereNotCounted(t *testing.T) {
 	t.Parallel()
 	network := `{"fault":"b","kind":"network","injected":9}`
-	require.Equal(t, "Under injected failovers and other faults, 0 of 1,200 acknowledged operations were lost or applied twice.",
+	require.Equal(t, "The store and the outbox were tested under injected failovers and other faults: "+
+		"0 of 1,200 acknowledged operations were lost or applied twice.",
 		parseReport(t, cleanRecord+network).headline())
-	require.Contains(t, parseReport(t, network).headline(), "Under injected faults, 0 of 0 ")
+	require.Contains(t, parseReport(t, network).headline(), "under injected faults: 0 of 0 ")
 }
 
 func TestHeadlineHidesNoViolation(t *testing.T) {
@@ -144,7 +145,7 @@ func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
 	require.NotContains(t, string(text), "STALE")
 	text, err = os.ReadFile(readme)
 	require.NoError(t, err)
-	require.Regexp(t, `^a\n<!-- reliability:begin -->\nUnder injected [^.]*\.\n<!-- reliability:end -->\nb\n$`, string(text))
+	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe store and the outbox [^.]*\.\n<!-- reliability:end -->\nb\n$`, string(text))
 	text, err = os.ReadFile(out.tests)
 	require.NoError(t, err)
 	require.Equal(t, "<!-- mutants:begin -->\n| injected bug | caught by |\n| --- | --- |\n| w:1 | `TestA` |\n<!-- mutants:end -->\n",

@@ -23,7 +23,7 @@ func (r *report) headline() string {
 		faults = strings.Join(named, ", ") + " and other faults"
 	}
 	total := sumRecords(r.faults)
-	text := fmt.Sprintf("Under injected %s, %s of %s were lost or applied twice",
+	text := fmt.Sprintf("The store and the outbox were tested under injected %s: %s of %s were lost or applied twice",
 		faults, markdown.FormatInt(total.Lost+total.Doubled), count(total.Acknowledged, "acknowledged operations"))
 	if total.Reordered+total.Wrong+sumRecords(r.histories).Violations > 0 || r.kills.Failed {
 		text += ", and **other checks failed**"
