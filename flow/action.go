@@ -84,12 +84,20 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 
 // Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions.
 //
-// Do stores in before the first attempt. Every attempt gets the stored value, also after Resume, and a cancellation ends no retries.
-// The action is open until it fails, is kept or is undone. If the workflow function returns an error, the engine undoes the open actions,
-// newest first, before the run ends. If the function succeeds, it keeps the actions that it has reached. If a deploy has made it miss an
-// open action, the run is blocked. A cancellation then undoes only the missed actions, and the run ends DONE.
+// Do stores in before the first attempt. Every attempt gets the stored value, also after Resume, and a cancellation ends no retries. The
+// action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached.
 //
-// The run is also blocked if in cannot be encoded in 4 MiB, or if a deploy turns a begun step into an action, or the reverse.
+// If the function returns an error while actions are open, it is never called again. The engine cancels the children of StartChild, and
+// then undoes the open actions, newest first. Neither a cancellation nor a timeout stops an undo. Handle.Result and a parent's Child.Wait
+// return after the last undo.
+//
+// After a deploy, the function may succeed without reaching an open action. The run is then blocked until you restore the call.
+// Alternatively, Engine.Cancel or the run's timeout undoes the missed actions, and the run ends DONE with the function's result.
+//
+// The run is also blocked, until a deploy fixes the cause, in these cases:
+//   - in cannot be encoded in 4 MiB.
+//   - A deploy has turned a begun step into an action, or the reverse.
+//   - The function succeeds with an open action, but its result cannot be stored.
 //
 // Returns a *StepError after mongostore.Permanent, or ErrCancelled if the action has not begun.
 func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {

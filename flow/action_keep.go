@@ -14,7 +14,11 @@ import (
 // Parallel, ForEach or Map that has returned to the branch. Inside such a call, Keep covers only its own branch or item, and not the
 // caller's earlier actions. Keep itself is never cancelled, but later calls can be.
 //
-// Call Keep before ContinueAsNew. An open action otherwise blocks the run, until a deploy adds Keep or a cancellation undoes the action.
+// Call Keep before ContinueAsNew. An open action otherwise blocks the run until a deploy adds Keep. Alternatively, Engine.Cancel or the
+// run's timeout undoes the action, and the run ends CANCELLED.
+//
+// Keep takes effect when its checkpoint is stored. If the process crashes just before that, the actions stay open until a replay reaches
+// Keep.
 func Keep(c *Context) {
 	c.beginCall()
 	defer c.endCall()

@@ -26,6 +26,8 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // A run that is still delayed by StartOptions.At, or has never had the slot of its StartOptions.Ticket, is CANCELLED at once, and
 // its function is never called. A run that Resume has reopened still waits for its slot, because it may have effects to undo.
 //
+// If the function has ignored ErrCancelled, the monitor and the commands show and cancel name the call that returned it.
+//
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error { return e.CancelWith(ctx, id, "") }
 

@@ -43,6 +43,8 @@ type Description struct {
 	Actions []ActionInfo
 	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
 	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
+	//
+	// IgnoreCancel in Options.Step does not count. A step whose first attempt ended in a crash has left no record, and is not listed.
 	UnreachedPayments []string
 }
 

@@ -40,5 +40,5 @@
 //
 // Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.
 //
-// docs/flow.md is the tutorial, and docs/flow-reference.md is the reference.
+// docs/flow.md is the tutorial, and docs/flow-reference.md links to a guide for each topic.
 package flow

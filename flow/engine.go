@@ -116,6 +116,9 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 // Inputs, results, signals, states and replies are encoded by Config.Codec, except that a json.RawMessage is stored as JSON text.
 // Names, keys, labels, reasons and error texts are never encoded. Closing the store also waits for the engine's commands.
 //
+// With the default codec, an input or result that does not decode again is rejected, and so is any value whose big integers would be
+// rounded. A number in an any is decoded as a float64, except that an integer beyond 2^53 becomes an int64, a uint64 or a json.Number.
+//
 // Returns ErrInvalid if store is nil or belongs to an Engine, or if a field of opts is invalid.
 func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if store == nil {

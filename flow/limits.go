@@ -14,9 +14,18 @@ import (
 // Limit restricts the runs and steps that name it in a Ticket, across all engines of a queue. Each takes a slot, and waits
 // until both quotas have one. A wait holds no goroutine and no worker, unless another branch of the run is working.
 //
-// Slots go to the highest priority first, then to each key in turn, and then to the oldest ticket. The zero Limit admits
-// everything. A paused run gets no slot, and can wait for up to Options.PollEvery after its pause has ended.
-// docs/flow-reference.md#limits has the details.
+// Slots go to the highest priority first, then to each key in turn, and then to the oldest ticket. The zero Limit admits everything. Work
+// that gets a slot is not spread evenly over processes: one engine takes it until all its Options.Workers are busy, and only then do other
+// engines get any.
+//
+// A paused run gets no slot, and can wait for up to Options.PollEvery after its pause has ended. A paused or dead-lettered run keeps the
+// slot of its StartOptions.Ticket, but its steps lose their slots. After a crash, a step's slot stays taken for up to Options.LeaseFor. If
+// a deploy removes a limit, the tickets that already wait for it still get slots.
+//
+// There is no maximum number of keys. A limit is split into many documents once it has more than 1,000 keys with recent starts, 100
+// suspended holders of slots, or 1,000 holders in all. Earlier releases cannot serve such a limit; see docs/compatibility.md#split-limits.
+//
+// docs/flow/limits.md is the guide.
 type Limit struct {
 	// Total applies to all tickets together, and PerKey to those of each key.
 	Total, PerKey Quota

@@ -17,6 +17,10 @@ import (
 //
 // fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
 // state of Context.SetState, and the first stored reply is final. If it cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause.
+//
+// The first reply stays even if a deploy or Engine.Resume makes a replay compute another. A request that WaitForSignal has taken stays
+// unanswered until a deploy replaces that call with Answer. After Resume of a failed child, the parent replays the Select that chose the
+// child, so requests wait until the child has ended again.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
 	if fn == nil {
 		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
@@ -35,10 +39,15 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 // ContinueAsNew, a rerun or the run's end. A run keeps its latest 100 replies and those of the last minute, up to 1 MiB in all.
 // A stored request stays if ctx ends. So after ctx's error or any error of the database, repeat the call with the same key.
 //
-// Returns ErrFinished if the run ends before answering. Terminate may have interrupted the Answer, and Resume may still lead to one.
-// Returns ErrNoReply, ErrNotFound or ErrTooManySignals, or ErrDamaged if the reply does not decode.
-// Returns ErrInvalid as Signal does, if ctx has an open transaction or belongs to a step, or if key belongs to a request of another name.
-// It also does so if the run cannot decode payload. The run then drops the request, and a corrected one needs a new key.
+// The error says whether the request was applied:
+//   - ErrInvalid: no. An argument is invalid as for Signal, ctx has an open transaction or belongs to a step, key belongs to a request of
+//     another name, or the run cannot decode payload. In the last case the run drops the request, and a corrected one needs a new key.
+//   - ErrTooManySignals: no.
+//   - ErrNotFound: no, unless the run was deleted during the call.
+//   - ErrFinished: no, because the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still
+//     apply the request after Resume.
+//   - ErrNoReply: yes, if the error's text says that the reply could not be encoded. Otherwise read the state to find out.
+//   - ErrDamaged: yes, if the error's Field is "reply", which means that the reply does not decode. Otherwise the run is damaged.
 func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key string, reply any) error {
 	ctx, err := validateWaitForRun(ctx, id)
 	if err = cmp.Or(err, validateName("key", key), validateTarget("reply", reply)); err != nil {

@@ -19,10 +19,13 @@ import (
 // over: one commit finishes it and reruns it with the input and the options with which it began, before any ContinueAsNew. The new run
 // gets that signal and all later ones. Options.OnFinish reports the old run, but Handle.Result waits for the new one.
 //
-// For a signal that it had from its start, a run starts over only if it has read a signal. If it fails, that must be one that it had from
-// its start too. If a run fails or times out without starting over, such unread signals pass to the next run with this ID. Signals that
-// were read do not pass on, so let the steps that handle them retry. After Engine.Cancel or Engine.Terminate, the signals that were sent
-// earlier start nothing.
+// The old run's failure is logged. That run cannot be resumed, and neither List nor the monitor shows it. If it has earlier unread signals
+// from Engine.Signal, they are dropped with a warning. Signals that were read do not pass on either, so let the steps that handle them
+// retry. After Engine.Cancel or Engine.Terminate, the signals that were sent earlier start nothing.
+//
+// A run must not start over forever without progress. So the signals that were already stored when the run began make it start over only if
+// it has read at least one signal. A run that fails must have read one of those initial signals. If a run fails or times out without
+// starting over, its unread signals from SignalWithStart wait for Engine.Resume or for the next run with this ID.
 //
 // Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.

@@ -32,13 +32,16 @@ func (r *run) failedCalls() []stepOrChildRef {
 // dead-lettered because it kept crashing its process. A wait that could not decode a signal tries to decode it again. For any other
 // unfinished run, Resume does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
 //
-// Resume also reopens a FAILED run and retries its failed steps and children, with the same idempotency keys. All other
-// results are kept. The function must have returned the *StepError of those calls, wrapped or not, without making another
-// call, and the same must hold for each failed child. Otherwise the run could repeat work that it has already undone, and
-// Resume returns ErrFinished. Given a FAILED child, Resume resumes its parent, which must have failed with that child's error.
-// A reopened run with a StartOptions.Ticket waits for a new slot. A reopened run's StartOptions.Timeout restarts, unless the timeout may
-// already have cancelled a call or a child. If the run's failure has cancelled a child of StartChild, or found an action open,
-// Resume returns ErrFinished too.
+// Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
+// All other results are kept, including those of children that finished while the run was FAILED. Given a FAILED child, Resume resumes its
+// parent, which must have failed with that child's error.
+//
+// The function must have returned the *StepError of the failed calls, wrapped or not, without making another call, and the same must hold
+// for each failed child. Otherwise the run could repeat work that it has already undone, and Resume returns ErrFinished. If the run's
+// failure has cancelled a child of StartChild, or found an action open, Resume returns ErrFinished too.
+//
+// A reopened run with a StartOptions.Ticket waits for a new slot, and the run gets its whole StartOptions.Timeout again. The exception is a
+// run whose timeout has expired and may already have cancelled a call or a child. That run stays timed out.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {

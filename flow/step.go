@@ -25,11 +25,17 @@ type StepOptions struct {
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
 	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
 	// A deploy can hide such a step from the function, so prefer RegisterAction. See Description.UnreachedPayments.
+	//
+	// If a run is cancelled after a deploy has added or removed calls, the function must still reach its stored results in order to undo them.
+	// The run may therefore execute further steps. An added sleep then ends at once, and an added wait for a signal or for a cancelled child
+	// blocks the run. The run can also be blocked if one of the further steps is new and has this option.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
 	// That takes up to about a second, or no time if this engine made the request. The engine still waits for the step and keeps its
 	// result. After any error, the step returns ErrCancelled, so set the option only if an unfinished attempt needs no undoing.
 	// IgnoreCancel turns it off. Once a branch has received ErrCancelled, only Terminate interrupts its steps.
+	//
+	// If a cancelled run repeats the step because a crashed process may have begun it, the attempt gets a ctx that has already ended.
 	Interruptible bool
 	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
 	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
@@ -44,6 +50,10 @@ type StepOptions struct {
 	//
 	// In Options.Step, the option applies to every Step and Do, and a step cannot turn it off. Transaction ignores it, and so
 	// does a step with a Ticket.
+	//
+	// The option saves nothing on a single step, and little on slow steps. It also delays a cancellation that follows a crash, or a shutdown
+	// that interrupted a step. The engine cannot know which of the next ten steps have executed, so it executes them all. For example, if the
+	// process crashes in the seventh of 15 such steps and the run is then cancelled, the eleventh step is the one that returns ErrCancelled.
 	MayRepeatAfterCrash bool
 	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count against Timeout.
 	// Engine.Cancel ends the wait, unless a crashed process may have begun the step. The run is blocked if the ticket is invalid, or names a

@@ -110,12 +110,16 @@ func TestSnippets(t *testing.T) {
 			continue
 		}
 		text, _ := pageOn(t, name, server)
+		prefix := name + "/"
+		if path.Dir(name) == guidesDir {
+			prefix = strings.TrimSuffix(name, ".md") + "_"
+		}
 		for i, code := range blocks(text, "go") {
-			files[path.Join(name, fileName(i, code))] = fileInPackage("page", code)
+			files[prefix+fileName(i, code)] = fileInPackage("page", code)
 		}
 	}
 	require.NotEmpty(t, files, "the pattern must match the pages")
-	files["docs/flow-reference.md/approval_test.go"] = fileInPackage("page", read(t, "tests/docs/testdata/approval_test.go.txt"))
+	maps.Copy(files, guideTests(t))
 	module := t.TempDir()
 	for name, code := range files {
 		require.NoError(t, os.MkdirAll(filepath.Join(module, path.Dir(name)), 0o700))
@@ -126,6 +130,25 @@ func TestSnippets(t *testing.T) {
 		goCommand(t, module, server, strings.Fields(line)...)
 	}
 	goCommand(t, module, server, "test", "./...") // vets too
+}
+
+// guidesDir holds the workflow guides. As an exception they share one package, so that their tests are linked only once.
+const guidesDir = "docs/flow"
+
+// guideTests returns the files that run the guides' examples and the README's saga. Every guide must have one.
+func guideTests(t *testing.T) map[string]string {
+	t.Helper()
+	topics := []string{"fixture", "readme"}
+	for name := range pages(t) {
+		if path.Dir(name) == guidesDir {
+			topics = append(topics, strings.TrimSuffix(path.Base(name), ".md"))
+		}
+	}
+	files := map[string]string{guidesDir + "/readme.go": fileInPackage("page", blocks(read(t, "README.md"), "go")[0])}
+	for _, topic := range topics {
+		files[guidesDir+"/"+topic+"_test.go"] = fileInPackage("page", read(t, "tests/docs/testdata/guides/"+topic+"_test.go.txt"))
+	}
+	return files
 }
 
 const (
