@@ -5,6 +5,9 @@
 // and larger commands.
 //
 // Group decides when to send. A Sender builds the commands, for example Updates or Inserts.
+//
+// The store batches commits, loads and checkpoints with this package. Calls in a session, pipeline updates and writes above 64 KiB are
+// sent alone.
 package batch
 
 import (

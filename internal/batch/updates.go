@@ -59,6 +59,9 @@ func (s Updates) Probe(ctx context.Context, u Update) error {
 // an upsert whose insert illegally changes _id.
 //
 // An updateMany would cost less, but is not retryable, so more lost replies would end in an unknown outcome.
+//
+// The server's records of retryable writes cost CPU. But if an execution is deleted or gets eight more commits after a lost reply, only
+// such a record still proves that the commit was applied.
 func (u Update) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(u.Change)+32))
 	update = append(update, u.Change[4:len(u.Change)-1]...)

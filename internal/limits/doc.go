@@ -17,4 +17,6 @@
 //
 // Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
 // a nudge or the lease on a limit is lost.
+//
+// The limits have a store and a relay of their own, so a pass never waits for the workers that execute runs.
 package limits

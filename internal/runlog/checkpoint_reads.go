@@ -41,6 +41,9 @@ func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint
 
 // ReadHistory returns all checkpoints of a generation. If the cached history is not nil and agrees with the server, it
 // transfers only the checkpoints that the cached history lacks.
+//
+// Even with a cached history, the server's checksum and the replay take time in proportion to the number of checkpoints. Each activation
+// also transfers the run's snapshot, which holds the input and the unread signals.
 func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History) (h *History, err error) {
 	var missing []*Checkpoint
 	var agrees bool

@@ -154,6 +154,9 @@ func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) erro
 }
 
 // DeleteRun removes the checkpoints and the log of a run that has been deleted.
+//
+// The run must be deleted first, and an activation checks its run again after reading the checkpoints. Otherwise a stalled engine could
+// find the run without its checkpoints, and repeat its steps.
 func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
 	return c.Delete(ctx, documentSets(id, run.Generation, run.Stream.Origin)...)
 }

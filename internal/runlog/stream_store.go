@@ -81,6 +81,8 @@ func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first
 }
 
 // insertChunk stores c durably, and reports false if another chunk has its position.
+//
+// The first insert at a position wins, and the loser reads the log's end again. So no position is filled after a reader has passed it.
 func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err error) {
 	stored, err := s.insertDocument(ctx, c.log.owner(), c.first, c.marshal())
 	if err != nil {

@@ -40,6 +40,9 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 
 // CountedAttempts returns how many earlier attempts count toward MaxAttempts. Normally all do. If GiveUpAfter
 // is set, handler errors are limited by time instead, so only consecutive process crashes count.
+//
+// Errors are limited by time because a receiver can be down for days. Crashes are limited by number because each also interrupts other
+// work.
 func (p RetryPolicy) CountedAttempts(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
 		return crashes

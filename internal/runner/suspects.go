@@ -13,6 +13,10 @@ import (
 // starts at the worker count and halves with each crash after the first. For a suspect's last allowed
 // attempt, other work is paused so that the suspect runs alone. Pauses in close succession total at most one
 // lease duration.
+//
+// The runners that share a Suspects are all relays of a mongostore.Store, or all handlers of an outbox.Bus. A suspect that hangs stops
+// counting against the limit after LeaseFor, or after 10 times LeaseFor in its last attempt. The total of the pauses is reset after 10
+// times LeaseFor without a pause.
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]crashSuspectConcurrencyLimit

@@ -88,6 +88,8 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTal
 
 // UpdateTally adds the runs that have finished since the last update to the stored counts. It reads each run once, and writes nothing if
 // there is none. If another process updates the counts at the same time, UpdateTally leaves the work to that process.
+//
+// It counts stored runs, because counters in memory would lose runs in a crash, or count them twice.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
 	end := document.Seconds(now.Add(-minAgeToTally))

@@ -42,6 +42,10 @@ func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
 // router's time, and so can miss a write that another router has just acknowledged. For any filter, and also for a getMore,
 // a shard reads its latest data, waits for prepared transactions, and then has a majority confirm a no-op write. So each
 // document is current, but those of one reply need not be from one instant.
+//
+// MongoDB's manual guarantees this only for a filter that identifies one document. Batched reads rely on the implementation, which does
+// not examine the filter: see waitForLinearizableReadConcern in the server's read_concern_mongod.cpp. They need no common instant,
+// because loads are independent of each other and checkpoints never change.
 func (*router) WholeTransactionReader(coll *mongo.Collection) *mongo.Collection {
 	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 }
