@@ -20,10 +20,20 @@ import (
 // and increments it. A first commit (Version 0) inserts the document.
 //
 // Each emitted event gets a sequence number above those of the execution's earlier events; spawns are
-// numbered likewise. Entries are delivered in that order. CommitResult holds the numbers.
+// numbered likewise. Entries are delivered in that order. CommitResult holds the numbers, which can have gaps.
 //
 // If a relay of this Store is running and has a free worker, the update may also take the lease for it. A handler can
 // then start before Commit returns, but never before the commit is durable.
+//
+// This handover of the events to the relay requires all of the following:
+//   - The relay is in Run, serves the execution, and knows of no older work.
+//   - The execution has no lease, backoff, pause or due entry. A commit just after another usually finds the earlier commit's lease, so
+//     its events are claimed later.
+//   - The commit is outside a transaction, and has at most 20 events and no spawn, ack or due timer.
+//
+// If the process dies between a handover and the start of the handler, the events wait for RelayConfig.LeaseFor. Events that a handler
+// commits to its own execution need no claim either. RelayConfig.Observe still reports all these events as "claimed". The Bus of package
+// outbox has no handover.
 //
 // If the reply is lost, Commit queries the server for the outcome, for at least Config.OutcomeTimeout even if
 // ctx has ended. After any error the Version in memory is unchanged, and repeating the call with the same
@@ -37,6 +47,10 @@ import (
 //
 // If ctx carries an open transaction, the update joins it, the Version in memory is incremented at once, and
 // nothing is retried. Load inside the callback, and discard the value after an abort.
+//
+// Keep a transaction short if it creates an execution. Another first commit with the same ID waits for the transaction, and delays the
+// concurrent first commits of its process by about a second. If one of those executions is deleted or reaches version 8 within that
+// second, its creator gets ErrUnknownOutcome. Load the execution after that error.
 //
 // Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
 // Returns ErrConflict if another writer committed first, ErrExists if a first commit finds an existing

@@ -89,6 +89,27 @@
 // delivery call [Store.AckOutbox], [Store.AckSpawn] or [Store.DeleteTimer]. A sweep returns the
 // oldest entries first, and its cost depends only on how many it returns.
 //
+// # Timing of a relay
+//
+// A relay behaves the same on a standalone and on a replica set. docs/relay.md has the ordinary rules, to which these details add:
+//   - New events cannot starve a timer. The timer fires after the events that were pending when it became due, provided that there were
+//     at most 100.
+//   - A relay that takes 1,000 leases a minute reads the start of its queue only once a second. Work with an old due time or without a
+//     notification, such as a lease that another process has released, can wait for that read. Ordinary polling resumes within two
+//     minutes after the load ends. [Store.Claim] never omits this work, and [Relay.Drain] delivers it before returning.
+//   - In a long outage of a receiver, each execution retries about 24 times an hour by default, with several commands per retry. If all
+//     calls hang, a relay makes only Workers attempts per HandlerTimeout, for all receivers together.
+//   - After repeated crashes, an entry's last attempt runs alone, while other work pauses. The attempt first waits, for up to half of the
+//     pause, until the results of running work are stored.
+//   - Because that last attempt may hang, other entries that are suspected of the crashes wait for it for at most 10 times LeaseFor. One
+//     of them can then crash the process, which dead-letters the slow entry. Requeue that entry, and set LeaseFor above a tenth of your
+//     longest handler call.
+//   - A store notifies other processes at most every 20 ms, through a collection that Setup or the first relay creates. [Store.Close]
+//     sends pending notifications. If a notification takes over 5 s, polling finds the work.
+//   - A timer that is armed over a minute ahead causes no notification. Polling finds it in time unless PollEvery exceeds a minute.
+//   - When a relay stops, its handlers' unresolved writes return [ErrUnknownOutcome] 0.4 s after StopTimeout. Run stops waiting for the
+//     server 1.8 s after StopTimeout, and leaves any remaining leases to expire.
+//
 // # Transactions
 //
 // On a replica set, a commit can join your transaction: pass the context that the driver's

@@ -215,6 +215,10 @@ type StuckPage struct {
 // A crash is listed only after another process has claimed the execution. A failure recorded by an earlier
 // version of mongostore is listed only after a relay of this version has retried the entry.
 //
+// Stuck can name the wrong entry of a busy execution. A relay leaves an execution after one second by Config.Clock. When it returns, it
+// delivers the leftover entries, and any timer that was armed meanwhile for an earlier time, before newer entries. If the handler of one
+// of those entries hangs, Stuck may name a newer entry.
+//
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
 	return s.readStuckPage(ctx, opts, nil)

@@ -244,6 +244,17 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 // ErrLeaseLost if the timer's lease was lost, because another relay may then have delivered the entry. Once
 // the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
 // though they failed, for example with a timeout.
+//
+// The entries behind a withdrawn entry are due at once. To list more than 100 entries of a kind, use Store.Inspect.
+//
+// These rarer rules also apply with RelayConfig.TimersPassBackoff:
+//   - A timer still waits behind an event that crashes its process, or whose backoff began without the option. It also waits if the
+//     execution's document is full.
+//   - A failing timer has its own attempt count, and blocks later timers. If the timer has passed an event, that event is still retried.
+//     Otherwise the timer blocks the whole execution.
+//   - Events and spawns keep their backoff when a timer passes them. But a new spawn goes before a failing event, and resets that event's
+//     backoff and attempt count.
+//   - A relay without the option, or a caller of Store.Claim, loses no entry, but may retry the event early and delay the timer.
 func PassedEntries(ctx context.Context) []Entry {
 	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
 		return sc.lease.entriesInBackoffBypassedByTimer.entries()
