@@ -45,6 +45,10 @@ type SubscribeOptions struct {
 	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side
 	// effects must go through ctx. After 2 s of write conflicts, the bus frees the worker and retries the
 	// delivery 5 s later, which does not count toward MaxAttempts.
+	//
+	// Stuck lists the postponed delivery, and its Attempt still increases. The bus frees the worker earlier if Timeout
+	// is near, and treats a server that sheds load like a conflict. Shorter conflicts use up part of Timeout, and a
+	// timeout is a failed attempt.
 	Transactional bool
 	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also
 	// GiveUpAfter. A process crash counts as a failure. Attempts interrupted by a graceful shutdown, and claims
