@@ -1,10 +1,3 @@
-// Mongostore is a command-line tool for operators of applications that use package mongostore, outbox or flow. It
-// diagnoses problems, lists pending and failing work, requeues dead letters, and controls workflow runs.
-//
-//	go install ./cmd/mongostore
-//	mongostore help
-//
-// See docs/command.md for examples, docs/command.md#exit-codes for scripts, and docs/command.md#json-output for the fields of -json.
 package main
 
 import (
