@@ -30,6 +30,8 @@ import (
 // available, the test fails with a message that says what to install; it is never skipped.
 //
 // Database is safe to call from parallel tests.
+//
+// The package from conda-forge is MongoDB 7.0, and takes 600 MB on disk. MongoDB is under the SSPL, and is used only for tests.
 func Database(tb testing.TB) (*mongo.Client, string) {
 	tb.Helper()
 	uri, err := serverURI()

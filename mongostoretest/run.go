@@ -54,6 +54,11 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 // stops the test after 200 clock advances per pending execution or waiting flow.Ticket. It does not wait for a paused execution,
 // for a workflow run that waits without a timeout, or for a ticket that the passing of time will not admit. It does advance the
 // clock to a run's flow.StartOptions.At and Timeout, so use RunFor before a signal that must arrive in time.
+//
+// If runs still wait for a limit when RunUntilIdle returns, [RequireNothingPending] lists them.
+//
+// A blocked or failing run is retried about once per simulated minute, so RunUntilIdle reports the run's error sooner than a RunFor of
+// several days.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)

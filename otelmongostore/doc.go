@@ -25,5 +25,8 @@
 // attributes, which keeps their cardinality bounded.
 //
 // In all text of spans and metrics, invalid UTF-8 is replaced by U+FFFD. Text longer than
-// 4,096 bytes is cut there and ends with "...".
+// 4,096 bytes is cut there and ends with "...". An exporter would otherwise drop a whole batch for one invalid string.
+// Text that your handler adds to its span is not changed.
+//
+// To use another telemetry system, build on the library's Observe callbacks, Stats methods and Config.Carry directly.
 package otelmongostore

@@ -33,6 +33,9 @@ type Telemetry struct {
 
 // Carry returns the trace context of ctx as metadata to propagate with a commit's entries. Use it as
 // mongostore.Config.Carry.
+//
+// The trace context adds about 90 bytes to each pending entry and dead letter. outbox.Bus.Forward copies it from an execution's entry to
+// the headers of the forwarded event.
 func (t Telemetry) Carry(ctx context.Context) map[string]string {
 	carrier := propagation.MapCarrier{}
 	t.propagator().Inject(ctx, carrier)

@@ -63,6 +63,9 @@ func ageSeconds(since time.Time) float64 {
 // reported and the error goes to otel.Handle. The queries for one MeterProvider run concurrently, so their timeouts
 // do not add up; for that, set a global provider before the first Watch. Unregister the returned registration
 // before disconnecting the client. Returns an error if the MeterProvider cannot register the gauges.
+//
+// Dead letters add to the cost of a query, but completed work does not. A failure is cached like a result, so after a timeout the gauges
+// are absent for 100 s.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)
