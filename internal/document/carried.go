@@ -12,6 +12,9 @@ import (
 //
 // The Python library harel and earlier releases reschedule a timer but leave its old metadata in place. To
 // detect this, the metadata includes the timer's fire time, and is ignored if that time no longer matches.
+//
+// A timer's metadata is stored apart because harel requires the timer's value to be a number. Metadata that another writer has left without
+// a timer is removed when an event is delivered while no timer is set.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {

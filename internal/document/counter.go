@@ -15,6 +15,10 @@ const CountLimit int64 = 1 << 62
 // An execution that was restored from a backup would reuse numbers of its range. So if an operator has raised the
 // counter since the last block, the update moves it to at least restartAt and raises its floor, which invalidates all
 // ranges. The first block of a counter, for example of a recreated one, also invalidates them.
+//
+// The counter counts as raised if n is at least minRestoreStep above block_last. restartAt is the Unix time in microseconds, and limit is a
+// minute behind that time. Near the limit, blocks and ranges shrink to the numbers that are left. After a restore, a counter therefore
+// supplies about 2,000 full ranges per second. Beyond that rate, commits write to the counter more often.
 func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 	ifValid := func(value any, otherwise string) bson.D { return cond(op("$isNumber", "$n"), value, otherwise) }
 	plus := func(path string, n int64) bson.D { return op("$add", bson.A{path, n}) }

@@ -4,6 +4,9 @@
 //
 // Most unexported helpers build aggregation expressions, which the server evaluates. docs/storage-format.md
 // lists the stored fields.
+//
+// An indexed time, such as due_at, must be a number or absent. $min would keep a null or NaN, and the document would then stay out of the
+// index. Adopt repairs such values.
 package document
 
 // Kind is the type of a pending entry: event, spawn or timer.

@@ -8,6 +8,12 @@ import (
 
 // Lease is the decoded lease of a document. A lease is the exclusive right to deliver the document's pending
 // entries. It also records the delivery attempts of the first pending entry.
+//
+// A stored handler error resets Crashes, and a clean stop leaves it unchanged. A relay that takes over an expired lease dead-letters the
+// entry named by FinalID, even if that entry is no longer first.
+//
+// The stored lease also lists the timers that it has acked, in acked_timers. A timer has no identity besides its path and time, so a
+// repeated ack could otherwise remove the timer's replacement.
 type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time

@@ -16,6 +16,8 @@ import (
 //   - Otherwise lease.round marks where the leftover entries end, and they are delivered before any newer
 //     ones. Without it, a steady stream of events could starve a due timer, and a stream of spawns could
 //     starve events.
+//
+// When the time is up, lease.carry is twice the number of entries that the relay has delivered.
 
 // nearlyFullDocumentBytes is 64 KiB below MongoDB's document size limit. A document of this size or more may
 // have no space for a dead letter.

@@ -52,6 +52,8 @@ func (r *Rules) rescheduleStages(now float64) bson.A {
 var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
 // Pause returns the conditions and update that pause an execution.
+//
+// If no lease is held, the update also moves lease.until to the year 9999, which stops the relays of earlier releases.
 func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
 }
@@ -80,6 +82,8 @@ func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bs
 
 // RetryNow returns the conditions and update that end a backoff. They also correct a due_at that is far too
 // late, as it is after a backoff was removed from the document by hand.
+//
+// No other update moves lease.until before lease.revoked_until.
 func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
 	backoffEnd := op("$max", bson.A{
 		timeOrNullExpr("$lease.until"), timeOrNullExpr(eventRetryAtPath),

@@ -17,6 +17,8 @@ import (
 // A slot is an int64: 42 bits of Unix milliseconds, then a tag made of the step's index and a checksum of its other
 // fields. Earlier releases and the Python library harel add steps without updating the ring, and harel may repeat an
 // index. The tag keeps such a step from getting the time of another.
+//
+// A commit outside a transaction drops trace_at if the field is damaged or the document is full.
 
 const (
 	traceTimesField  = "trace_at"

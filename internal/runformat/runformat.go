@@ -38,6 +38,11 @@ func QueuePrefix(queue string) string {
 }
 
 // State holds the fields of a snapshot that follow mongostore.Header. Comments here name functions of package flow.
+//
+// An undecodable signal moves to DroppedSignals if it is a request, or if a new signal needs its space.
+//
+// A suspended run that is not blocked is clean (see isClean) without CleanVersion. The exception is a run with a call that is both Pending
+// and Interrupted.
 type State struct {
 	GenerationState
 	StartedAt        time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
@@ -88,6 +93,9 @@ type FirstOptions struct {
 }
 
 // GenerationState is the part of a run that ContinueAsNew replaces.
+//
+// Terminate does not set FailedIn, and the field is ignored after Resume. Failure applies only while the run is FAILED. A stopped schedule
+// keeps its sleeps in Calls.
 type GenerationState struct {
 	Generation        bson.ObjectID        `json:"generation"`
 	Input             Payload              `json:"input"`
@@ -137,6 +145,8 @@ type MapState struct {
 }
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
+//
+// ReachedAt is set for a step that has MustFinish or Interrupted, and for every call of a run with branches.
 type CallState struct {
 	Since       time.Time `json:"since,omitzero"`
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
