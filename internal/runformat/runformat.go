@@ -41,8 +41,7 @@ func QueuePrefix(queue string) string {
 //
 // An undecodable signal moves to DroppedSignals if it is a request, or if a new signal needs its space.
 //
-// A suspended run that is not blocked is clean (see isClean) without CleanVersion. The exception is a run with a call that is both Pending
-// and Interrupted.
+// A suspended run that is not blocked is normally clean without CleanVersion; isClean has the exceptions.
 type State struct {
 	GenerationState
 	StartedAt        time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
