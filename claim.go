@@ -50,6 +50,10 @@ const (
 // claiming from further back in the queue for up to 5 s. If a claim times out because a transaction has
 // locked an execution, the Store prefers other executions for the next 30 s.
 //
+// Claim takes a third round trip if only some of the executions have due timers, and one more if thousands share a due time. Executions
+// that must be read again, such as those being retried, take three, plus up to two for the rest of their batch. If a claim times out before
+// it has any work, Claim and Relay.Drain return the error, and Relay.Run logs it. Drain first retries for Config.OpTimeout.
+//
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
 // executions are due but none could be claimed in time, as when open transactions have locked them all. While
 // a shard is unavailable, Claim leases executions on the other shards, and fails once they have none due.

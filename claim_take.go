@@ -39,6 +39,10 @@ func firstFatalError(errs ...error) error {
 }
 
 // leaseClaimableExecutions leases as many candidates as fit in one command, and returns the leases in candidate order.
+//
+// A slower path, with a second read, serves retries, expired leases, malformed entries, executions with more than 20 entries or 1 KiB of
+// timers, and leases longer than a minute. On the fast path, the claim's own journaled write makes earlier commits durable, which a
+// standalone shows before it has journaled them.
 func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claimableExecution, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
@@ -272,6 +276,9 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 // claimExecution leases one execution, or returns nil if it is not due or is already leased. The lease is
 // stored in the document, so near the 16 MiB limit it is written in a form that takes fewer bytes. If it
 // still does not fit, the execution is postponed.
+//
+// Stuck does not list an execution with a smaller lease. The smallest form counts no attempts, and removes updated_at until the next
+// commit.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)

@@ -40,6 +40,8 @@ const (
 // lockedExecutions tracks executions whose claim recently timed out, probably because a user's transaction
 // has locked the document. Waiting for such a lock delays the rest of the claim. These executions are
 // therefore claimed only when nothing else is due.
+//
+// A locked execution thus delays the others once, by about 6 s, or by about 19 s if the claim also loses its connection.
 type lockedExecutions struct {
 	mu        sync.Mutex
 	skipUntil map[string]time.Time

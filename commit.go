@@ -52,6 +52,10 @@ import (
 // concurrent first commits of its process by about a second. If one of those executions is deleted or reaches version 8 within that
 // second, its creator gets ErrUnknownOutcome. Load the execution after that error.
 //
+// A commit normally takes one round trip. Emits and spawns each add one for their sequence numbers, unless Config.SeqBlock has reserved
+// them. These two are sent concurrently, or as one on a standalone whose counters no other process uses. A conflict adds one round trip. A
+// duplicate event, an ack of a dead letter, or a failed handover to this store's relay adds two.
+//
 // Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
 // Returns ErrConflict if another writer committed first, ErrExists if a first commit finds an existing
 // execution, and ErrNotFound (with ErrConflict) if a loaded execution was deleted.
@@ -213,6 +217,10 @@ func (s *Store) tryAllocateSequenceNumbers(ctx context.Context, a *commitAttempt
 
 // applyCommit sends the commit. If the update matches no document, it reads the document to find out why, and
 // then either adjusts and resends the commit or returns an error.
+//
+// The filter requires the loaded version and that version's commit ID, which tells a recreated execution from the original. It also checks
+// that the event is new, the next trace index, the times of acked timers and the lease token. After a duplicate key error of a first
+// commit, the read shows whether the document is another writer's, this commit's, or only a trace.
 func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) error {
 	const maxSends = 4
 	var sendErr error

@@ -233,6 +233,15 @@ func (s *Store) checkCommitStatusAndPrepareResend(ctx context.Context, h *Header
 // classifyWrite reads the document to learn whether a commit was applied, has failed or can be resent.
 // writeErr is the write's error, or nil if the write matched no document. classifyWrite may update the
 // header's list of unconfirmed commits.
+//
+// For an unanswered commit from version 4 to 5, the first of these cases decides. If slot 5 holds the commit's ID, it was applied. If slot
+// 5 holds the ID of the caller's previous unconfirmed commit, the result is ErrConflict with Own. If slot 4 still holds the loaded commit,
+// version 4 means a resend, and versions 5 to 11 mean ErrConflict. Any other document may be a recreated execution, so the outcome is
+// unknown.
+//
+// The driver reports only its last try, so a command that the server has shed counts as a lost reply. After any other rejection of a whole
+// command, the outcome is unknown if the read is rejected too, if the execution is eight versions ahead, or if a loaded execution was
+// deleted. Lease operations, acks and the outbox also read before they trust a rejection.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:

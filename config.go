@@ -62,6 +62,9 @@ type Config struct {
 	Carry func(ctx context.Context) map[string]string
 	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or
 	// Store.Adopt finds. It must not block. It may be nil.
+	//
+	// If a full document has no space for a dead letter, a relay skips the entry, and retries it once later entries have been delivered and
+	// have freed space. If there are no later entries, the relay reports each attempt to OnDamaged.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
 	// DONE, CANCELLED and FAILED; an empty non-nil slice means none. Executions that already have an added
@@ -69,6 +72,10 @@ type Config struct {
 	FinishedStatuses []string
 	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. 0 means 1000; a
 	// negative value keeps all, so the document grows without bound.
+	//
+	// An unbounded list slows every commit, and finally exceeds 16 MiB.
+	//
+	// An ID of 32 characters takes about 43 bytes of the document.
 	ProcessedMax int
 	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
@@ -97,6 +104,8 @@ type Config struct {
 	ClaimByDefinition bool
 	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A
 	// shorter client Timeout takes precedence. 0 means 10 s. It must not be negative.
+	//
+	// Under overload, a call that cannot be sent within its timeout fails without an effect.
 	OpTimeout time.Duration
 	// OutcomeTimeout is how long Commit tries to learn whether a write with a lost reply was applied, even
 	// after ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its

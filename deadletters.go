@@ -42,6 +42,8 @@ type DeadLetter struct {
 // (with the entry's Token or the handler's ctx), the dead letter stays. A commit that acks the entry always
 // removes its dead letter.
 //
+// A dead letter stays in its execution's document, so dead-lettering and requeueing are each one atomic update.
+//
 // Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
 // ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {

@@ -49,6 +49,8 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 }
 
 // offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the lease.
+//
+// The lease is an ordinary one, so earlier releases respect it. Its time counts from the first send, so no handler starts after a takeover.
 func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
 	a.NewLease = nil // a repeated commit may still have that of its first send
 	relays := s.relays.all()

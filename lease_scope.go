@@ -163,6 +163,8 @@ func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 }
 
 // mayEndLease reports whether a commit may also remove the lease, because it is the last act of the lease's last handler.
+//
+// Only flow's activations qualify. Other handlers may go on working after their commit, and so still need the lease.
 func (sc *leaseScope) mayEndLease(c *document.Contents) bool {
 	addsNothing := len(c.Emits)+len(c.Spawns)+len(c.Timers) == 0
 	return c.Acks.CoversAllPending && addsNothing && sc.store.handlersEndWithAck && sc.lease.numEntries() == 1

@@ -20,6 +20,8 @@ import (
 // Pause does not end a lease. A relay that has already claimed the execution finishes its current handler call, and may
 // start further calls for at most a second; see Interrupt. PendingOutbox, PendingSpawns and DueTimers ignore a pause.
 //
+// Pause, Resume, RetryNow and Interrupt take one round trip, or two if they change nothing.
+//
 // Returns ErrNotFound if the execution does not exist, and ErrTooLarge if its document is full. Returns
 // ErrInvalid if id is not valid or ctx has an open transaction.
 func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
@@ -29,6 +31,8 @@ func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
 // Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns, and the
 // timers that fired meanwhile, are due at once, even if one was waiting for a retry. The exception is the wait that
 // follows Interrupt. The pause does not count towards RelayConfig.GiveUpAfter.
+//
+// For a workflow run, Resume does not end the backoff of a step.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.

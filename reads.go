@@ -27,6 +27,8 @@ import (
 // the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
 // show a commit a few milliseconds before journaling it, and a crash in that window loses the commit.
 //
+// Load does not transfer pending entries, so its cost does not depend on their number.
+//
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.
 // Returns ErrInvalid if exe is not a valid Execution or id is invalid.

@@ -49,6 +49,19 @@ func (o ShardOptions) validate() error {
 // Config.OpTimeout does not apply to index builds and migrations. A deadline of ctx or the client's Timeout
 // does. Shard needs more privileges than Setup; see docs/reference.md#privileges.
 //
+// The server's orphanCleanupDelaySecs sets how long a shard keeps its old copy of a range. Call Shard again after that time. The balancer
+// moves documents only once the shards differ by several chunks.
+//
+// If the collection is sharded and Config.SeqBlock is not above 1, Setup and Shard log a warning, provided that the user may read
+// config.collections.
+//
+// While a shard is down, a call that was batched with a call for that shard is about 250 ms late, and may return ErrUnknownOutcome instead
+// of ErrExists. The sweeps fail, and Claim and Drain time out instead of reporting that nothing is due. Without the primary shard, Delete
+// succeeds only after its timeout, and relays poll every second.
+//
+// Relays and buses log a warning during such an outage. Each poll takes 100 ms, and occasionally 1 to 8 s in case the shard is only slow. A
+// claim stalls its relay for about Config.OpTimeout if it is in flight when the shard fails, or if it includes a shard without a majority.
+//
 // Returns ErrInvalid, and changes nothing, if opts is invalid, ctx has an open transaction, the server is not a
 // router (mongos), the collection is already sharded by another key than opts asks for, or it has a unique
 // index that does not start with _id. Also returns the errors of Setup.

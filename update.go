@@ -40,6 +40,8 @@ type UpdateOptions struct {
 //
 // If ctx carries an open transaction, Update tries once and returns any conflict.
 //
+// For a duplicate event, Update takes two round trips, as LoadForEvent does.
+//
 // Returns ErrNotFound if the execution does not exist and opts.Create is not set.
 // Returns ErrInvalid if fn is nil or changes the ID or Version.
 // Returns ErrUnknownOutcome if ctx ended before the outcome was known, if it can no longer be determined, or

@@ -19,6 +19,8 @@ import (
 //
 // Keep takes effect when its checkpoint is stored. If the process crashes just before that, the actions stay open until a replay reaches
 // Keep.
+//
+// Keep costs one write and one read.
 func Keep(c *Context) {
 	c.beginCall()
 	defer c.endCall()

@@ -58,6 +58,8 @@ func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Tim
 }
 
 // resultForParent returns the outcome of a finished child as a checkpoint.
+//
+// Unlike a signal, a checkpoint does not count against the parent's limit on unread signals.
 func (r *run) resultForParent(name string, now time.Time) *checkpoint {
 	cp := &checkpoint{Name: name, Kind: runlog.KindResult, Data: unpackPayload(r.Result), Attempts: 1, At: now, Seq: r.Parent.Seq}
 	cp.Duration = max(now.Sub(r.Parent.StartedAt), 0)

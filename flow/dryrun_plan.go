@@ -119,6 +119,12 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 
 // chooseExtraCalls decides which calls a cancelled run still makes to find checkpoints that the dry run d missed, through a wrong guess or
 // a removed call. newer is the number of checkpoints stored after the missed ones. Each counts as a call already spent on that search.
+//
+// docs/design.md#cancellation has the table of limits. After a missed stop, the first five calls may also be children and sleeps. If the
+// dry run has failed too, they may include a wait for a signal that was the last guess, and steps are retried without limit. The limits are
+// checked only when a guessed call gets its result, so a series of Do steps, or concurrent branches, can exceed them.
+//
+// planCancellation also allows five steps if the dry run has missed no checkpoint, but has failed before a step that must finish.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
 	for name := range dr.activation.position.callsWhereRunStopped {
 		if path, isReached := d.skipped[name]; !isReached {

@@ -50,6 +50,8 @@ func (p *mapCall) raiseBegunCount(n int) {
 }
 
 // recordState hands the Map's state to the next commit. To save space, it clears the state once a replay can do without it.
+//
+// A commit for each item would make Cancel and Signal keep losing their races with the run.
 func (p *mapCall) recordState() {
 	a, state := p.caller.activation, p.MapState
 	if state.Begun == p.totalItems && state.Limit == 0 && !p.mustStoreBegunCount {

@@ -77,6 +77,9 @@ func rootCauses(err error) (all []error) {
 }
 
 // commitOutcome stores the activation's outcome and acks its event. After a conflict, it applies the same outcome to the newer run.
+//
+// If the conflicting change concerns a pending call, the run gets another activation. Otherwise a signal that arrives during an activation
+// would never wake the run.
 func (a *activation) commitOutcome(o outcome) error {
 	var failure error
 	a.locked(func() { failure = a.failure }) // all branches have ended, but a goroutine leaked by the workflow may still write

@@ -166,6 +166,8 @@ func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time)
 }
 
 // areAllOnlyRetrying reports whether every working branch is retrying a failing step after the end of the time slice.
+//
+// The run is then suspended, so that failing runs do not hold all workers.
 func (b *branchSet) areAllOnlyRetrying() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

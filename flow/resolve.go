@@ -21,6 +21,14 @@ import (
 // The run must be paused as for Rewind, and stays paused. Repeating the call changes nothing, so repeat it after an error of the database.
 // A dead-lettered run also needs Engine.Resume.
 //
+// The pause is needed because an engine that is retrying a step does not read the checkpoints again.
+//
+// If you rewind to an action that you have resolved, the engine does not attempt the action. The run is blocked until you resolve the
+// action again. Once Engine.Resume has retried a failed step, the step's checkpoint is named "retry N NAME".
+//
+// If the first attempt of an ordinary step hangs or crashes its process, the step may not be stored as pending yet. It cannot be resolved
+// then, so deploy a fix instead.
+//
 // Returns ErrNotFound or ErrFinished. Returns ErrConflict if the run is not paused, is leased or is a finished child, or if the step has
 // another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open transaction, with ErrTooLarge if result exceeds 15 MiB.
 func (e *Engine) ResolveStep(ctx context.Context, id, call string, result any, failure error) error {

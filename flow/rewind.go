@@ -19,10 +19,22 @@ import (
 // Rewind drops the checkpoint with the name from, such as "step tax", and all later ones, also in other branches. It reopens a finished
 // run. Nothing is undone, and every step that then executes has a new IdempotencyKey, so effects are repeated. except names checkpoints to
 // keep, and pending waits that keep their deadlines. Dropped signals become unread again, except from itself, and dropped children are
-// deleted. See docs/repair.md for all rules.
+// deleted. See docs/repair.md for the rules.
 //
 // First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. Until from has a new
 // checkpoint, repeating the call changes nothing, so repeat it after an error of the database.
+//
+// These rules apply less often:
+//   - The run's published state is cleared until the run continues. A request that is handled again keeps its first reply.
+//   - A run that was started with a ticket queues for its limit again.
+//   - If you rewind to "step NAME" of a failed action, the action is retried with its stored input. To compute the input again, rewind to
+//     "action NAME".
+//   - If the start of a Map is kept, the items that may have begun can execute despite an error or a cancellation, as after a crash.
+//   - A cancelled run stays cancelled. A branch that has not received ErrCancelled may first execute its next step, and any steps that
+//     precede a checkpoint in except.
+//   - In a later rewind, a checkpoint that except has kept counts as earlier than the checkpoints of the repeated steps.
+//   - A DONE run that had continued as new no longer has its first input. If it is rewound, and an unread signal of SignalWithStart later
+//     makes it start over, it uses its latest input.
 //
 // Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, if an
 // action might be repeated or left open, or if the run has received ErrCancelled and would repeat more than its last step.
@@ -34,6 +46,9 @@ func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) 
 
 // rewind copies the kept checkpoints into a new generation, and switches to that with one commit. Deleting the others in place would not
 // be atomic, and would keep the idempotency keys, for which a service would return the same wrong result.
+//
+// The commit requires the same version, a pause and no lease, so a former lease holder can write only to the old generation. Unfinished
+// children prevent a rewind, because no single commit could move them to the new generation.
 type rewind struct {
 	*repair
 	from       *checkpoint

@@ -100,6 +100,8 @@ func (w *rewind) sectionOf(cp *checkpoint) string {
 	return returnedSignals
 }
 
+// marksOf returns the warnings that the preview shows beside a call, for example that a step has its own IgnoreCancel or is in another
+// branch. Releases 3 and 4 stored neither fact, so their steps get a mark that says that either may apply.
 func (w *rewind) marksOf(cp *checkpoint) (marks []string) {
 	byRole := map[runformat.StepRole]string{
 		runformat.PaymentRole: "IgnoreCancel", runformat.ActionRole: "action", "": "may have IgnoreCancel or be in another branch",

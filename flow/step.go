@@ -119,6 +119,8 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 // again after a write conflict, which does not count as an attempt. In other respects the transaction behaves like
 // outbox.Store.Transaction. Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks
 // the run. A standalone server has no transactions, and also blocks the run.
+//
+// The branches of one run have at most about maxPoolSize transactions in flight, so that the run can still renew its lease.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name, isTransaction: true}, fn, opts)
 }

@@ -39,6 +39,8 @@ const (
 // Return it from the callback immediately. In a session of your own, Append waits for that abort until ctx is done, for
 // at most 90 s. If the server has not answered by then, the error says that you must abort the transaction.
 //
+// The number of round trips does not grow for up to 20,000 events. Larger batches are split.
+//
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
 // writes nothing, if:
 //   - a message has no ID, type or handlers, cannot be encoded as JSON, is not valid UTF-8, or has an ID,

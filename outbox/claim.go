@@ -59,6 +59,9 @@ const (
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries.
 // It releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid
 // if opts is invalid or ctx has an open transaction.
+//
+// If a claim times out before it has any work, Claim and Bus.Drain return the error, and Bus.Run logs it. The check for stalled keys adds
+// at least one command per second to those of the claims.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err

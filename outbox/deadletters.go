@@ -15,6 +15,8 @@ import (
 // original sequence number among the unfinished deliveries of its key, but does not start while a later one
 // is running. The order of the IDs does not matter.
 //
+// Requeue takes up to four round trips for every 1,000 deliveries.
+//
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
@@ -124,6 +126,8 @@ func fieldIsStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type"
 // A discarded delivery is marked completed without running its handler, and its LastError begins with
 // "discarded". Stats and List count it as completed. It is kept, with its event, until completed deliveries
 // are purged, so that publishing the event again does not recreate it.
+//
+// Discard takes one round trip for every 1,000 deliveries.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Discard again with the same IDs, which does not count

@@ -150,6 +150,8 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 
 // deleteUnusedSequenceCounters deletes the sequence counters of keys that have no deliveries left. It does
 // not retry after a conflict, which means that a publisher is using one of the counters again.
+//
+// The check and the deletion share a transaction, so that no sequence number of a stored delivery is reused.
 func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {

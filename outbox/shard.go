@@ -16,6 +16,13 @@ import (
 // cluster's balancer moves them. Only a deadline of ctx or the client's Timeout limits the index builds. Shard
 // needs more privileges than Setup; see docs/reference.md#privileges.
 //
+// While a shard is down, Requeue, Discard, RetryNow and Interrupt fail, because they search all shards. So does Bury without a token. A
+// call that has only a delivery's ID and token works after one poll, if the delivery's shard is healthy. If a claim meets 100 deliveries
+// whose events are unavailable, it postpones them by 5 s.
+//
+// A transaction whose coordinating shard is down blocks its keys until that shard returns. It may also block the first stored delivery of
+// the next key in sort order. A bus tries a blocked delivery every 5 s, which delays the handler's other keys by about 500 ms.
+//
 // Returns ErrInvalid, and changes nothing, if ctx has an open transaction, the server is not a router (mongos),
 // a collection is already sharded by another key, or it has a unique index that does not start with the field
 // of its shard key. Also returns the errors of Setup.

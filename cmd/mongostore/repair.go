@@ -99,6 +99,8 @@ func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string
 }
 
 // repairAll calls Adopt. Only a scan can tell how many executions need it, so the preview counts all.
+//
+// If the application has not recorded its finished statuses, the finish times that its commits have stored stay unchanged.
 func (x *executionBackend) repairAll(ctx context.Context) error {
 	a := x.app
 	countCtx, cancel := context.WithTimeout(ctx, operationTimeout)

@@ -42,6 +42,7 @@ func (want Spec) describeDifference(index bson.Raw, sparse bool) (reason string,
 
 // HasCollation reports whether an index definition or collection options specify a non-binary string
 // comparison. Some MongoDB 9 releases list the binary default as the locale "simple" (SERVER-89953).
+// The tests imitate that listing with a proxy; they do not run MongoDB 9.
 func HasCollation(options bson.Raw) bool {
 	locale, _ := rawbson.LookupNested(options, "collation", "locale").StringValueOK()
 	return locale != "" && locale != "simple"
