@@ -51,12 +51,11 @@ const (
 // locked an execution, the Store prefers other executions for the next 30 s.
 //
 // Claim takes a third round trip if only some of the executions have due timers, and one more if thousands share a due time. Executions
-// that must be read again, such as those being retried, take three, plus up to two for the rest of their batch. If a claim times out before
-// it has any work, Claim and Relay.Drain return the error, and Relay.Run logs it. Drain first retries for Config.OpTimeout.
+// that must be read again, such as those being retried, take three, plus up to two for the rest of their batch.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
-// executions are due but none could be claimed in time, as when open transactions have locked them all. While
-// a shard is unavailable, Claim leases executions on the other shards, and fails once they have none due.
+// executions are due but none could be claimed in time, as when open transactions have locked them all. Relay.Drain returns that error too,
+// and Relay.Run logs it. While a shard is unavailable, Claim leases executions on the other shards, and fails once they have none due.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
 		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")

@@ -239,9 +239,10 @@ func (s *Store) checkCommitStatusAndPrepareResend(ctx context.Context, h *Header
 // version 4 means a resend, and versions 5 to 11 mean ErrConflict. Any other document may be a recreated execution, so the outcome is
 // unknown.
 //
-// The driver reports only its last try, so a command that the server has shed counts as a lost reply. After any other rejection of a whole
-// command, the outcome is unknown if the read is rejected too, if the execution is eight versions ahead, or if a loaded execution was
-// deleted. Lease operations, acks and the outbox also read before they trust a rejection.
+// On a replica set, the driver retries a write and reports only its last try. So a command that the server has shed counts as a lost reply.
+// After any other rejection of a whole command, the outcome is unknown if the read is rejected too (unless access is denied), if the
+// execution is eight versions ahead, or if a loaded execution was deleted. Lease operations, acks and the outbox also read before they
+// trust a rejection.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:

@@ -71,9 +71,7 @@ type Config struct {
 	// status finish at their next commit, or by Store.Adopt.
 	FinishedStatuses []string
 	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. 0 means 1000; a
-	// negative value keeps all, so the document grows without bound.
-	//
-	// An unbounded list slows every commit, and finally exceeds 16 MiB.
+	// negative value keeps all, which slows every commit until the document exceeds 16 MiB.
 	//
 	// An ID of 32 characters takes about 43 bytes of the document.
 	ProcessedMax int

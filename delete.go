@@ -178,18 +178,15 @@ const (
 // It keeps executions that are paused or have pending entries, timers, dead letters or a held lease. It also keeps
 // a child whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
 // children are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
-// AppendTrace stored without a later commit are deleted and counted too, if the newest is older than the
-// cutoff.
+// AppendTrace stored without a later commit are deleted and counted too, if the newest is older than the cutoff. The retention must
+// therefore exceed the time from an execution's first AppendTrace to its first commit.
 //
 // On the store of a flow.Engine, Purge also deletes the checkpoints of the runs that it has deleted. That adds two
 // round trips to a batch, and one for every 100 runs. It keeps stopped schedules, which would otherwise start again.
 //
-// Purge works in batches of three round trips (four with children), is safe while workers run, and may be called again after an
-// error.
+// Purge works in batches of three round trips (four with children), is safe while workers run, and may be called again after an error.
 // Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has
 // an open transaction.
-//
-// The retention must therefore exceed the time from an execution's first AppendTrace to its first commit.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.forEachPurgeableBatch(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
 		afterDelete, err := s.callPurgeHook(ctx, docs)

@@ -99,8 +99,8 @@
 //     minutes after the load ends. [Store.Claim] never omits this work, and [Relay.Drain] delivers it before returning.
 //   - In a long outage of a receiver, each execution retries about 24 times an hour by default, with several commands per retry. If all
 //     calls hang, a relay makes only Workers attempts per HandlerTimeout, for all receivers together.
-//   - After repeated crashes, an entry's last attempt runs alone, while other work pauses. The attempt first waits, for up to half of the
-//     pause, until the results of running work are stored.
+//   - After repeated crashes, other work pauses for an entry's last attempt, for at most LeaseFor in total. The attempt first waits, for up
+//     to half of the pause, until the results of running work are stored.
 //   - Because that last attempt may hang, other entries that are suspected of the crashes wait for it for at most 10 times LeaseFor. One
 //     of them can then crash the process, which dead-letters the slow entry. Requeue that entry, and set LeaseFor above a tenth of your
 //     longest handler call.

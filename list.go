@@ -66,14 +66,12 @@ const (
 )
 
 // List returns one page of executions. An execution that exists during the whole listing appears exactly
-// once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its
-// position. A damaged document is returned as a row with Err set.
+// once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its position. With several filters,
+// the cost also depends on the most selective one. A damaged document is returned as a row with Err set.
 //
 // The Python library harel does not maintain the fields that most filters use. If harel was the last to write
 // a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The rows themselves need
 // no Adopt: List takes their values from the serialized execution that is stored in the document.
-//
-// With several filters, the cost also depends on the most selective one.
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {

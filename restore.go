@@ -19,8 +19,8 @@ import (
 // already committed can go on using a restored range. Calling it again, or on a database that was not restored, only
 // leaves a gap in the numbers. It uses the system clock, not Config.Clock.
 //
-// Call it on your own Store, and on the Engine.Store of each workflow queue. Package outbox needs no such call. Without it, a store notices
-// a restore only if a counter is missing or is below a stored sequence number.
+// Call it on your own Store, and on the Engine.Store of each workflow queue. Package outbox needs no such call. Without AfterRestore, a
+// store notices a restore only if a counter is missing or is below a stored sequence number.
 //
 // Returns ErrInvalid if ctx has an open transaction. After any other error, call it again.
 func (s *Store) AfterRestore(ctx context.Context) error {

@@ -49,8 +49,8 @@ func (o ShardOptions) validate() error {
 // Config.OpTimeout does not apply to index builds and migrations. A deadline of ctx or the client's Timeout
 // does. Shard needs more privileges than Setup; see docs/reference.md#privileges.
 //
-// The server's orphanCleanupDelaySecs sets how long a shard keeps its old copy of a range. Call Shard again after that time. The balancer
-// moves documents only once the shards differ by several chunks.
+// The server's orphanCleanupDelaySecs sets how long a shard keeps its old copy of a range. If that copy has made a move fail, call Shard
+// again after that time. The balancer moves documents only once the shards differ by several chunks.
 //
 // If the collection is sharded and Config.SeqBlock is not above 1, Setup and Shard log a warning, provided that the user may read
 // config.collections.

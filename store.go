@@ -30,7 +30,8 @@ import (
 // notify other processes of a commit, or to finish a shared command whose callers have returned. Close waits
 // for both.
 //
-// A store's first call also sends the command hello. On a standalone server, writes repeat it once a second.
+// Concurrent calls can share one server command. The driver's command monitor reports that command once, with the first call's context. A
+// store's first call also sends the command hello. On a standalone server, writes repeat it once a second.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
@@ -76,8 +77,6 @@ type Store struct {
 // ignores the client's encoding options, registry, concerns and read preference. The caller still owns the
 // client: Close leaves it connected.
 // Returns ErrInvalid if client is nil or a field of cfg is invalid.
-//
-// Concurrent calls can share one server command. The driver's command monitor reports that command once, with the first call's context.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
 		return nil, invalidFieldError("client", "must not be nil")

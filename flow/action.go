@@ -82,7 +82,8 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 	return o.withDefaults(StepOptions{Timeout: defaults.Timeout, Backoff: defaults.Backoff, Ticket: defaults.Ticket}), err
 }
 
-// Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions.
+// Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions. One
+// Action can serve many calls, each with its own name.
 //
 // Do stores in before the first attempt. Every attempt gets the stored value, also after Resume, and a cancellation ends no retries. The
 // action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached.

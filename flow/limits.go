@@ -22,17 +22,17 @@ import (
 // slot of its StartOptions.Ticket, but its steps lose their slots. After a crash, a step's slot stays taken for up to Options.LeaseFor. If
 // a deploy removes a limit, the tickets that already wait for it still get slots.
 //
-// There is no maximum number of keys. A limit is split into many documents once it has more than 1,000 keys with recent starts, 100
-// suspended holders of slots, or 1,000 holders in all. Earlier releases cannot serve such a limit; see docs/compatibility.md#split-limits.
+// There is no maximum number of keys or holders. A limit is split into many documents once it has more than 1,000 keys with recent starts,
+// 100 suspended holders of slots, or 1,000 holders in all. Earlier releases cannot serve such a limit; see
+// docs/compatibility.md#split-limits.
 //
 // At a large scale, these rules also apply:
 //   - Under a Rate, tickets also wait while about 10,000 admitted runs and steps have not yet begun.
 //   - Admission gets slower with the number of keys that have used up their quota and have waiting tickets.
 //   - On a sharded cluster, the order is approximate for a run that waits under several keys or limits.
-//   - A limit with many keys or holders is split into many documents, and can then free a slot late. That happens if a crash or an outage
-//     follows the slot's release, if an earlier version of this library ends the run, or if the slot belongs to a step of a paused or
-//     dead-lettered run. To find these slots while tickets wait, the limit checks 200 holders every 5 s, plus 200 holders of the keys that
-//     have waiting tickets.
+//   - A split limit can free a slot late. That happens if a crash or an outage follows the slot's release, if an earlier version of this
+//     library ends the run, or if the slot belongs to a step of a paused or dead-lettered run. To find these slots while tickets wait, the
+//     limit checks 200 holders every 5 s, plus 200 holders of the keys that have waiting tickets.
 //   - The monitor, `mongostore doctor` and `mongostore limits` read all holders of a limit. Of the keys that only have recent starts, they
 //     list about 10,000.
 //

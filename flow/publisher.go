@@ -26,6 +26,8 @@ type publication struct {
 }
 
 // addReply records the result of an Answer, whose signal has the given number.
+//
+// A request's checkpoint is stored before its reply. After a crash between the two, the replay computes the reply again.
 func (p *publisher) addReply(c *Context, number int64, reply any) {
 	a, q := p.activation, request{Signal: number}
 	isOpen := func(q request) bool { return q.Signal == number && !q.IsAnswered() }

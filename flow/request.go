@@ -16,11 +16,11 @@ import (
 // the same checkpoint, timeout and errors. It also takes a signal from Engine.Signal, and then discards the reply.
 //
 // fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
-// state of Context.SetState, and the first stored reply is final. If it cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause.
+// state of Context.SetState, and the first stored reply is final, even if a deploy or Engine.Resume makes a replay compute another. If it
+// cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause.
 //
-// The first reply stays even if a deploy or Engine.Resume makes a replay compute another. A request that WaitForSignal has taken stays
-// unanswered until a deploy replaces that call with Answer. After Resume of a failed child, the parent replays the Select that chose the
-// child, so requests wait until the child has ended again.
+// A request that WaitForSignal has taken stays unanswered until a deploy replaces that call with Answer. After Resume of a failed child,
+// the parent replays the Select that chose the child, so requests wait until the child has ended again.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
 	if fn == nil {
 		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))

@@ -18,10 +18,9 @@ import (
 //
 // An action's undo gets its result, and a failure means that no attempt has had an effect. An undo cannot be resolved with a failure.
 //
-// The run must be paused as for Rewind, and stays paused. Repeating the call changes nothing, so repeat it after an error of the database.
-// A dead-lettered run also needs Engine.Resume.
-//
-// The pause is needed because an engine that is retrying a step does not read the checkpoints again.
+// The run must be paused as for Rewind, and stays paused. The pause is needed because an engine that is retrying a step does not read the
+// checkpoints again. Repeating the call changes nothing, so repeat it after an error of the database. A dead-lettered run also needs
+// Engine.Resume.
 //
 // If you rewind to an action that you have resolved, the engine does not attempt the action. The run is blocked until you resolve the
 // action again. Once Engine.Resume has retried a failed step, the step's checkpoint is named "retry N NAME".

@@ -172,6 +172,8 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 
 // resumeChildren reopens the failed children of a reopened run at once, so that their Result does not return the old error. It ignores
 // errors, because the parent's next activation reopens the children too.
+//
+// A crash after the parent's commit therefore cannot leave the parent waiting for a FAILED child.
 func (e *Engine) resumeChildren(ctx context.Context, parent *run, calls []stepOrChildRef) {
 	for _, call := range calls {
 		if call.Child == "" {

@@ -58,7 +58,8 @@ type StepOptions struct {
 	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count against Timeout.
 	// Engine.Cancel ends the wait, unless a crashed process may have begun the step. The run is blocked if the ticket is invalid, or names a
 	// limit that the run or an ancestor has in its StartOptions.Ticket. Each admission rewrites all tickets of the run, so let at most a few
-	// hundred branches wait at the same time, for example by using the limit of Map.
+	// hundred branches wait at the same time, for example by using the limit of Map. Thousands of waiting branches also delay the later
+	// tickets of their key.
 	Ticket Ticket
 }
 

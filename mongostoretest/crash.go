@@ -72,7 +72,7 @@ const defaultTimeBetweenSteps = time.Minute
 // A crashed process stays blocked in its database calls until the trial ends, so it must not hold a lock of the fake
 // during such a call.
 //
-// Each call into the application, and each run of its relays, may take up to 2 minutes of real time.
+// Each call of a step or of Outcome, and each run of the relays, may take up to 2 minutes of real time.
 func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Client, database string, clock *Clock) App) {
 	tb.Helper()
 	client, name := Database(tb)

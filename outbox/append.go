@@ -39,7 +39,8 @@ const (
 // Return it from the callback immediately. In a session of your own, Append waits for that abort until ctx is done, for
 // at most 90 s. If the server has not answered by then, the error says that you must abort the transaction.
 //
-// The number of round trips does not grow for up to 20,000 events. Larger batches are split.
+// The number of round trips does not grow for up to 20,000 events. Larger batches are split, as are those with over 100,000 deliveries that
+// have a key, or 8 MiB of identifiers.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
 // writes nothing, if:

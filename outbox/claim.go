@@ -50,18 +50,15 @@ const (
 //
 // A claim normally takes four commands, two of them concurrent, or one command if nothing is due. Deliveries
 // that wait behind an earlier one add no cost. A crash can leave a delivery waiting although the earlier one
-// has finished; Claim repairs such deliveries once a second.
+// has finished; Claim repairs such deliveries once a second, with at least one more command.
 //
 // On a sharded cluster a claim takes more commands. It skips a shard that does not answer within about 500 ms if
 // the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. Claim also skips a delivery
 // that waits for a shard to commit a transaction, if others are due. Otherwise it waits for that commit, and fails after about 4 s.
 //
-// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries.
-// It releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid
-// if opts is invalid or ctx has an open transaction.
-//
-// If a claim times out before it has any work, Claim and Bus.Drain return the error, and Bus.Run logs it. The check for stalled keys adds
-// at least one command per second to those of the claims.
+// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries. Bus.Drain returns it too, and
+// Bus.Run logs it. It releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid if opts
+// is invalid or ctx has an open transaction.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err

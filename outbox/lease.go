@@ -20,7 +20,7 @@ import (
 // with the same handler and key. Clocks may differ, so the lease counts as expired if d.Until is less than a
 // quarter of the given duration away.
 //
-// Extend takes two round trips.
+// Extend normally takes two round trips.
 //
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
 // duration is not positive or exceeds one year, or ctx has an open transaction.

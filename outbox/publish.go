@@ -76,6 +76,8 @@ func (b *Bus) subscribersOf(typ string) []string {
 // Config.StrictAppend. After 2 s of write conflicts, it returns an error that frees the relay's worker. The relay
 // retries the entry 5 s later, and does not count the conflict toward MaxAttempts. Stuck lists the entry meanwhile.
 // The same applies to load shedding, and happens earlier if ctx's deadline is near.
+//
+// Write conflicts use up part of RelayConfig.HandlerTimeout, and a timeout is a failed attempt.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {

@@ -45,7 +45,7 @@ const (
 // If an outage prevents the abort of a failed transaction, the abort is repeated in the background for 90 s. The transaction's keys are
 // then free within seconds of the server's return. The client must stay connected for that, and if the transaction is a handler's, its
 // relay or bus must keep running. With the strict Stable API, the abort must reach the same mongos as the transaction. Once a commit has
-// been sent through a mongos, the transaction is never aborted, because the abort could race with the commit.
+// been sent through a mongos, Transaction sends no abort, because the abort could race with the commit.
 //
 // If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins.
 //

@@ -12,12 +12,10 @@ import (
 // up the lease and limits the next lease:
 //
 //   - If only events remain, lease.carry caps how many entries the next lease reads. It avoids reading far
-//     more than can be delivered in time.
+//     more than can be delivered in time. The cap is twice the number delivered, up to MaxLeaseEntries.
 //   - Otherwise lease.round marks where the leftover entries end, and they are delivered before any newer
 //     ones. Without it, a steady stream of events could starve a due timer, and a stream of spawns could
 //     starve events.
-//
-// When the time is up, lease.carry is twice the number of entries that the relay has delivered.
 
 // nearlyFullDocumentBytes is 64 KiB below MongoDB's document size limit. A document of this size or more may
 // have no space for a dead letter.

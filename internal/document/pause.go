@@ -52,8 +52,6 @@ func (r *Rules) rescheduleStages(now float64) bson.A {
 var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
 // Pause returns the conditions and update that pause an execution.
-//
-// If no lease is held, the update also moves lease.until to the year 9999, which stops the relays of earlier releases.
 func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
 }

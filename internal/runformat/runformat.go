@@ -93,8 +93,8 @@ type FirstOptions struct {
 
 // GenerationState is the part of a run that ContinueAsNew replaces.
 //
-// Terminate does not set FailedIn, and the field is ignored after Resume. Failure applies only while the run is FAILED. A stopped schedule
-// keeps its sleeps in Calls.
+// Terminate does not set FailedIn, and Resume does not clear it. Failure applies only while the run is FAILED. A stopped schedule keeps its
+// sleeps in Calls.
 type GenerationState struct {
 	Generation        bson.ObjectID        `json:"generation"`
 	Input             Payload              `json:"input"`

@@ -66,7 +66,7 @@ func (r *report) addFlow(topology string, line []byte) error {
 	return nil
 }
 
-// flowHeadline returns the sentences for the README, over all topologies. It hides no violation and no repeated step.
+// flowHeadline returns the sentences for the README, over all topologies. It hides no violation.
 func (r *report) flowHeadline() string {
 	sum, hasFailed := map[string]int64{}, false
 	for _, rec := range r.flows {
@@ -76,13 +76,15 @@ func (r *report) flowHeadline() string {
 		}
 		hasFailed = hasFailed || rec["failed"] == true
 	}
-	result := "Every run finished, and every step stored exactly one result."
+	result := fmt.Sprintf("Every run finished, and each of the %s stored exactly one result. "+
+		"The faults caused %s, which kept their idempotency keys.",
+		count(sum["steps"], "steps"), count(sum["interrupted_attempts"]+sum["discarded_results"], "repeated attempts"))
 	if hasFailed || slices.ContainsFunc(flowViolations, func(c flowCount) bool { return sum[c.field] > 0 }) {
 		result = "**The test failed.**"
 	}
-	return fmt.Sprintf("Workflows were tested with %s under %s, %s and %s. %s The faults made %s execute again.",
-		count(sum["runs"], "runs"), count(sum["worker_kills"], "worker kills"), count(sum["server_kills"], "server kills"),
-		count(sum["lost_replies"], "lost replies"), result, count(sum["interrupted_attempts"]+sum["discarded_results"], "step attempts"))
+	return fmt.Sprintf("Workflows were tested with %s under %s, %s, %s and %s. %s",
+		count(sum["runs"], "runs"), count(sum["worker_kills"], "worker kills"), count(sum["pauses"], "worker pauses"),
+		count(sum["server_kills"], "server kills"), count(sum["lost_replies"], "lost replies"), result)
 }
 
 // flowResults has a list for each topology.

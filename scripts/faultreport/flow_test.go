@@ -30,8 +30,9 @@ func TestFlowResultsHaveAListPerTopology(t *testing.T) {
 
 func TestFlowHeadlineHidesNoViolation(t *testing.T) {
 	t.Parallel()
-	require.Equal(t, "Workflows were tested with 10,000 runs under 70 worker kills, 5 server kills and 900 lost replies. "+
-		"Every run finished, and every step stored exactly one result. The faults made 1,100 step attempts execute again.",
+	require.Equal(t, "Workflows were tested with 10,000 runs under 70 worker kills, 25 worker pauses, 5 server kills and 900 lost replies. "+
+		"Every run finished, and each of the 46,000 steps stored exactly one result. "+
+		"The faults caused 1,100 repeated attempts, which kept their idempotency keys.",
 		parseReport(t, flowRecords).flowHeadline())
 	for clean, failed := range map[string]string{"false": "true", `"wrong_signals":0`: `"wrong_signals":1`} {
 		second := strings.NewReplacer("replica set", "standalone", clean, failed).Replace(flowRecords)

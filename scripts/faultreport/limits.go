@@ -20,7 +20,7 @@ var limitsCounts = []flowCount{
 	{"unfinished", "unfinished runs"},
 	{"leaked_slots", "leaked slots"},
 	{"outlived_leases", "attempts that continued after their worker had lost its lease"},
-	{"repeated_attempts", "attempts that were repeated after a crash"},
+	{"repeated_attempts", "attempts that were repeated after a crash or a lost lease"},
 	{"split_runs", "more runs"},
 	{"holder_records", "documents to track slots"},
 	{"leaked_records", "of them behind"},
@@ -28,7 +28,7 @@ var limitsCounts = []flowCount{
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s. " +
 	"A quota is allowed to be exceeded in two cases, so the test exempted %s, and %s. " +
-	"The split limits passed the same checks with %s. They created at least %s, and left %s."
+	"These results include %s under split limits. Those limits created at least %s, and left %s."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

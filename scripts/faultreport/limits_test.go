@@ -15,9 +15,9 @@ func TestLimitsResultsHaveAParagraphPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
 		"It found 0 exceeded quotas, 0 unfinished runs and 0 leaked slots. A quota is allowed to be exceeded in two cases, so the test " +
-		"exempted 12 attempts that continued after their worker had lost its lease, and 7 attempts that were repeated after a crash. " +
-		"The split limits passed the same checks with 800 more runs. They created at least 950 documents to track slots, " +
-		"and left 0 of them behind."
+		"exempted 12 attempts that continued after their worker had lost its lease, and 7 attempts that were repeated after a crash " +
+		"or a lost lease. These results include 800 more runs under split limits. Those limits created at least 950 documents " +
+		"to track slots, and left 0 of them behind."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
 

@@ -39,7 +39,7 @@ func TestNewcomer(t *testing.T) {
 			require.Len(t, prints, 1, "what the program prints")
 
 			module := buildProgram(t, server, programs)
-			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), programs[0], prints[0]))
+			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), strings.Join(programs, ""), prints[0]))
 			goCommand(t, module, server, "test", ".") // vets too
 			requireOnlyTheDriver(t, module)
 		})

@@ -24,6 +24,17 @@ func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
 }
 
+func TestWorkflowHeadlineMatchesResults(t *testing.T) {
+	t.Parallel()
+	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "flow-headline")), " ")
+	results := generatedBlock(t, read(t, "docs/reliability.md"), "flow")
+	for _, noun := range []string{"runs", "worker kills", "lost replies"} {
+		count := regexp.MustCompile(` [\d,]+ ` + noun).FindString(headline)
+		require.NotEmpty(t, count, "the README says: %s", headline)
+		require.Contains(t, results, count)
+	}
+}
+
 // generatedBlock returns the text between the begin and end markers of name.
 func generatedBlock(t *testing.T, page, name string) string {
 	t.Helper()

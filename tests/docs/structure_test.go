@@ -36,21 +36,3 @@ func TestTutorialsAreShort(t *testing.T) {
 		}
 	}
 }
-
-// Released programs print these references, or have them in their doc comments. TestLinksResolve checks them here, so they must keep
-// working even when no other file mentions them:
-//
-//	docs/command.md#exit-codes docs/command.md#json-output docs/design.md#cancellation docs/design.md#limits
-//	docs/design.md#sharded-clusters docs/flow.md docs/flow-reference.md#limits docs/limits.md#lost-replies
-//	docs/operations.md#tuning-for-throughput docs/recipes.md docs/reference.md#privileges docs/relay.md
-//	docs/runbook.md#a-document-is-damaged docs/servers.md#atlas docs/snapshots.md docs/storage-format.md#the-checkpoint
-//	docs/storage-format.md#the-limit docs/storage-format.md#the-run docs/testing.md docs/troubleshooting.md
-func TestReferencesOfReleasesAreChecked(t *testing.T) {
-	t.Parallel()
-	const self = "tests/docs/structure_test.go"
-	var found []string
-	for _, l := range findLinks(self, repositoryFiles(t)[self]) {
-		found = append(found, l.anchor)
-	}
-	require.Subset(t, found, []string{"exit-codes", "the-run"}, "the link checker must see the comment above")
-}

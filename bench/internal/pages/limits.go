@@ -12,13 +12,13 @@ var limitLines = []struct{ name, label, series, caption string }{
 	{"limits/slots", "use of 20 slots by 200 parallel steps", "", ""},
 	{"limits/rate/reached", "share of a rate reached", "", ""},
 	{"limits/rate/window", "most starts within 10 s", baseline, "quota"},
-	{"limits/backlog/delay", "a run's delay beside another key's 1,000,000 runs", baseline, "alone"},
-	{"limits/backlog/commands", "its commands", baseline, "alone"},
-	{"limits/backlog/documents", "its documents examined", baseline, "alone"},
+	{"limits/backlog/delay", "a run's delay while 1,000,000 runs of another key wait", baseline, "alone"},
+	{"limits/backlog/commands", "commands for that run", baseline, "alone"},
+	{"limits/backlog/documents", "documents examined for that run", baseline, "alone"},
 	{"limits/size/keys/commands", "commands per admission, 1,000,000 keys with a daily rate", baseline, "10,000 keys"},
-	{"limits/size/keys/bytes", "its bytes", baseline, "10,000 keys"},
+	{"limits/size/keys/bytes", "bytes per such admission", baseline, "10,000 keys"},
 	{"limits/size/holders/commands", "commands per admission, 20,000 sleeping holders", baseline, "200 holders"},
-	{"limits/size/holders/bytes", "its bytes", baseline, "200 holders"},
+	{"limits/size/holders/bytes", "bytes per such admission", baseline, "200 holders"},
 }
 
 // formatLimits omits the rows that have no results, because each results file gets them from a command of its own.

@@ -154,8 +154,8 @@ func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
 | --- | --- | --- |
 | one-step workflows per second, concurrency 20 | 400 | DBOS: 700 |
 | use of 20 slots by 200 parallel steps, % | 91 |  |
-| a run's delay beside another key's 1,000,000 runs, ms | 21.5 | alone: 20.1 |
-| its commands | 31 | alone: 30 |
+| a run's delay while 1,000,000 runs of another key wait, ms | 21.5 | alone: 20.1 |
+| commands for that run | 31 | alone: 30 |
 `, formatLimits(r))
 	assert.Empty(t, r.missing)
 }

@@ -6,7 +6,7 @@ var streamLines = []struct{ name, label string }{
 	{"streams/delay/median", "median delay"},
 	{"streams/delay/slowest", "99th percentile"},
 	{"streams/commands", "commands per second, both processes"},
-	{"streams/cancel", "until a cancelled tree's last step ends"},
+	{"streams/cancel", "time from `Cancel` until the last step ends"},
 }
 
 func formatStreams(r *results) string {

@@ -32,8 +32,8 @@ var tables = []table{
 	{"requests-load", []column{{mongostore, "`flow`"}, {baseline, "baseline"}}, false, []line{
 		{"requests/polls/many", "1,000 callers waiting on 1,000 runs"},
 		{"requests/polls/one", "the same on one run"},
-		{"requests/burst", "seconds to answer 1,000 concurrent requests to one run, beside 1,000 runs"},
-		{"requests/state/commits", "200 steps of 10 ms with `SetState`, beside none"},
+		{"requests/burst", "seconds to answer 1,000 concurrent requests to one run (baseline: to 1,000 runs)"},
+		{"requests/state/commits", "200 steps of 10 ms with `SetState` (baseline: without)"},
 		{"requests/state/time", "seconds for those steps"},
 	}},
 	{"jobs-default", peerColumns, true, []line{
@@ -88,10 +88,10 @@ var tables = []table{
 		{"commit/throughput/plain", "64 callers: snapshot-only commits per second"},
 		{"commit/throughput/full", "64 callers: full commits per second"},
 		{"commit/throughput/block", "the same with `SeqBlock`"},
-		{"default/first", "64 callers: jobs stored per second, beside `InsertMany`"},
-		{"default/load", "64 callers: loads per second, beside `find` with `$in`"},
-		{"default/update", "64 callers: `Update` calls per second, beside `Commit`"},
-		{"default/timers", "a relay's timers delivered per second, beside its events"},
+		{"default/first", "64 callers: jobs stored per second (baseline: `InsertMany`)"},
+		{"default/load", "64 callers: loads per second (baseline: `find` with `$in`)"},
+		{"default/update", "64 callers: `Update` calls per second (baseline: `Commit`)"},
+		{"default/timers", "a relay's timers delivered per second (baseline: events)"},
 	}},
 	{"growth", []column{{mongostore, "large"}, {baseline, "small"}}, false, []line{
 		{"flat/callers/first/time", "elapsed time per stored job, 640 or 64 callers"},
