@@ -70,7 +70,8 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 
 func (w *rewind) planDescendant(ctx context.Context, d *descendant) (err error) {
 	var isLeased bool
-	if d.Status == runformat.Failed && d.FailedIn != d.Generation { // a terminated run may still be in a step
+	// A terminated run may still be in a step. FailedIn rules that out only until Resume, which does not clear it.
+	if d.Status == runformat.Failed && (d.FailedIn != d.Generation || d.WasResumed()) {
 		_, isLeased, err = d.queue.leases.CheckPause(ctx, d.ID)
 	}
 	switch {

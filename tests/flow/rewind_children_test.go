@@ -60,11 +60,20 @@ func TestRewindRefusesAnUnfinishedDescendantInAnyQueue(t *testing.T) {
 }
 
 func TestRewindRefusesATerminatedDescendantThatIsStillInAStep(t *testing.T) {
-	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+	rewindCases(t, map[string]bool{"FirstAttempt": false, "Resumed": true}, func(t *testing.T, s *rewindSaga, isResumed bool) {
 		e, gpu := s.newEngine(), s.engine(flow.Options{Queue: "gpu"})
 		pass, reached, open := newGate(s.fixture)
-		s.replies.Store("x", func() error { pass(); return nil })
 		s.beginOn(e, s.step("a"), s.child(gpu, "c", s.request("x")))
+		if isResumed {
+			s.decline("x")
+			s.drain(gpu)
+			s.drain(e)
+			s.requireStatus(e, "r", "FAILED")
+			s.replies.Clear()
+			require.NoError(t, e.Resume(s.ctx(), "r"))
+			s.drain(e)
+		}
+		s.replies.Store("x", func() error { pass(); return nil })
 		drained := s.drainAside(gpu)
 		s.awaitClosed(reached)
 		require.NoError(t, gpu.Terminate(s.ctx(), "c", "stuck"))
