@@ -394,9 +394,10 @@ func TestDeadlineOfAnUnsentCommitAbortsTheTransaction(t *testing.T) {
 
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
-	if !u.server.IsSharded() { // there, no abort follows a commit attempt
-		u.requireTxnEnds(t, u.session)
+	if u.server.IsSharded() { // no abort follows a commit attempt there, and the locks would fail the next test on this database
+		require.NoError(t, u.client.Database("admin").RunCommand(t.Context(), kv("killSessions", bson.A{kv("id", u.session)})).Err())
 	}
+	u.requireTxnEnds(t, u.session)
 	require.False(t, u.isCommitted(t))
 }
 
