@@ -95,6 +95,8 @@ func executionIDs(leases []*Lease) []string {
 
 // leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim
 // has read. This usually saves reading the entries again after the write.
+//
+// If the entries have changed, another relay may have delivered those that the claim has read.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
@@ -279,6 +281,8 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 //
 // Stuck does not list an execution with a smaller lease. The smallest form counts no attempts, and removes updated_at until the next
 // commit.
+//
+// The smallest lease needs 47 bytes. While it does not fit, the relay calls Config.OnDamaged once a minute.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)

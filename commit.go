@@ -56,6 +56,13 @@ import (
 // them. These two are sent concurrently, or as one on a standalone whose counters no other process uses. A conflict adds one round trip. A
 // duplicate event, an ack of a dead letter, or a failed handover to this store's relay adds two.
 //
+// Suppose that a commit is applied, its reply is lost, and the database user loses access but regains it immediately. If the execution has
+// meanwhile been deleted or had eight more commits, Commit can return ErrConflict for the applied commit. Update responds to a conflict by
+// running its function again, so set UpdateOptions.EventID to let it recognize the duplicate. That does not help if the execution was
+// deleted.
+//
+// A snapshot or an event is rejected with ErrInvalid if it contains invalid UTF-8, or is nested over 10,000 levels deep.
+//
 // Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
 // Returns ErrConflict if another writer committed first, ErrExists if a first commit finds an existing
 // execution, and ErrNotFound (with ErrConflict) if a loaded execution was deleted.

@@ -74,6 +74,10 @@ type Config struct {
 	// negative value keeps all, which slows every commit until the document exceeds 16 MiB.
 	//
 	// An ID of 32 characters takes about 43 bytes of the document.
+	//
+	// If you lower ProcessedMax or TraceMax, do so by a few thousand at a time. The next commit removes the excess event IDs or trace steps,
+	// in a time that grows with the square of their number. A document that the Python library harel wrote last is trimmed quickly at any
+	// length.
 	ProcessedMax int
 	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
@@ -84,6 +88,9 @@ type Config struct {
 	// On a sharded cluster, a SeqBlock above 1 counts ranges of numbers instead of single numbers. Each execution takes
 	// a range that lasts for 512 commits, and every process continues within that range. Commits then rarely need the
 	// database's primary shard, and numbers have large gaps.
+	//
+	// Stop all processes before you raise SeqBlock above 1. A process that reserves numbers in advance cannot know which numbers the processes
+	// with the old setting issue meanwhile.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.

@@ -21,6 +21,9 @@ import (
 // and has only trace steps from AppendTrace. Delete also removes any counter of trace steps that the Python
 // library harel created for the execution. Delete joins an open transaction in ctx.
 //
+// Removing harel's counter needs the remove privilege on the counters collection. Without the privilege, Delete leaves the counter and logs
+// a warning, or fails if it is in a transaction. Purge returns an error.
+//
 // Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
 // Returns ErrDamaged if the stored version cannot be read.
 // Returns ErrInvalid if id is invalid or version is negative.

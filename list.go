@@ -73,6 +73,8 @@ const (
 // a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The rows themselves need
 // no Adopt: List takes their values from the serialized execution that is stored in the document.
 //
+// An execution that only harel has ever written is listed correctly, because List then reads the state that harel stored.
+//
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
 	limit, err := validateAndDefaultLimit("ListOptions.Limit", opts.Limit)

@@ -35,6 +35,8 @@ import (
 //
 // A handler's ctx is cancelled with the cause ErrLeaseLost when the lease may have been lost, and with
 // another cause when the relay stops. The attempt then does not count.
+//
+// An entry's Attempt can skip a number, if a process claims the entry and dies before calling the handler.
 type Handlers struct {
 	// Outbox delivers an event.
 	Outbox func(ctx context.Context, e OutboxEntry) error
@@ -47,6 +49,21 @@ type Handlers struct {
 
 // RelayConfig configures a Relay. The zero value of a field selects its default. Negative values are invalid
 // unless the field says otherwise.
+//
+// Regardless of Batch, one claim takes at most about 16 MiB of executions.
+//
+// If a relay cannot renew a lease for half of LeaseFor, it cancels the handler's context. Of the remaining time, half allows for
+// differences between clocks, and half lets the handler return before another relay takes over.
+//
+// For MaxAttempts, a relay counts the attempts of only the entry that is next in an execution's delivery order. For example, a new spawn
+// goes before a failing event, and so resets that event's count. If the execution keeps spawning children, the event never reaches its
+// retry limit.
+//
+// Besides work whose notification was lost, polling (see PollEvery) finds documents that were edited by hand, and commits whose transaction
+// stayed open for over 100 ms.
+//
+// Under load, newer work can overtake older work that becomes visible late, such as a commit in a transaction. The relay normally finds the
+// older work within 2 s, but after a failed claim the delay can be as long as PollEvery.
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
@@ -143,6 +160,12 @@ type RelayEvent struct {
 
 // Relay delivers the pending entries of a store's executions, in order within each execution. Any number of
 // relays in any number of processes can share the work. Create one with Store.NewRelay.
+//
+// If your open transaction has written to an execution that is due, the relay waits for the transaction's lock. That delays the other due
+// executions by about 6 s. For the next 30 s, the relay tries the locked execution only when nothing else is due.
+//
+// Relays in different processes would all compete for the oldest executions. A relay that loses such a race therefore claims from further
+// back in the queue. It returns to the oldest executions within 5 s, so that they do not starve.
 type Relay struct {
 	store                      *Store
 	handlers                   Handlers

@@ -34,6 +34,8 @@ import (
 // they differ from those recorded last; see Config. It also warns if the executions are sharded and Config.SeqBlock is
 // not above 1, provided that the user may read config.collections.
 //
+// Most of the indexes are partial, so an idle, unfinished execution without labels normally appears in only four of them.
+//
 // Returns ErrInvalid if an existing index conflicts with a required one: it has the same name, or the same
 // keys and filter, but differs otherwise. The error names the collection, the index and the difference. Also
 // returns ErrInvalid if a collection has a collation that does not compare IDs bytewise, or a shard key
@@ -181,6 +183,9 @@ const backfillBatchSize = 200
 // Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
 // Call it periodically while harel writes to the database, and once after it has stopped.
 // Returns ErrInvalid if ctx has an open transaction.
+//
+// If release 1 called AppendTrace for an execution that was never committed, the document lacks the timestamp that Purge needs to delete
+// it. Adopt adds that timestamp.
 func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {

@@ -77,6 +77,9 @@ type Store struct {
 // ignores the client's encoding options, registry, concerns and read preference. The caller still owns the
 // client: Close leaves it connected.
 // Returns ErrInvalid if client is nil or a field of cfg is invalid.
+//
+// New checks names only against MongoDB's usual limits: 63 bytes for a database, and 255 for database.collection. Atlas Free and Flex
+// clusters have lower limits; see docs/servers.md#atlas.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
 		return nil, invalidFieldError("client", "must not be nil")

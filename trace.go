@@ -25,6 +25,12 @@ import (
 // The execution need not exist yet: its first commit keeps the steps. Until that commit, Load does not find
 // the execution, and Purge deletes the steps once the newest is old enough.
 //
+// If AppendTrace creates an execution's document, and harel then makes the first commit, the Purge of release 1 (commit 374b649) can delete
+// the execution while it is still running.
+//
+// If the Python library harel also adds steps to the execution's trace, two steps can have the same "index", because harel numbers steps
+// with a counter of its own. The steps are still in the correct order.
+//
 // Returns ErrInvalid if id or step is invalid, Config.Clock returns a time outside the years 1 to 9999, or
 // ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost: the step may or may not be stored.

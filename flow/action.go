@@ -32,6 +32,9 @@ type registeredAction struct {
 // opts takes at most one value, which applies to both functions. It may set only Timeout, Backoff and Ticket, and only those take their
 // defaults from Options.Step. If an engine lacks an open action of a run, the run is retried as if the engine lacked its workflow.
 //
+// An action costs one write and one read more than an ordinary step. If the run fails, storing the decision to undo costs one write, and so
+// does each undo.
+//
 // RegisterAction panics if an argument is nil or invalid, if another action has the name, or if Run or Drain is in progress.
 func RegisterAction[In, Out any](
 	e *Engine, name string, do func(context.Context, In) (Out, error), undo func(context.Context, In, Out) error, opts ...StepOptions,

@@ -13,6 +13,10 @@ import (
 // Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, or the deadline of StartOptions.Timeout if that
 // is earlier. reason is empty unless Engine.CancelWith has cancelled the run. A child of StartChild inherits both from its parent. The
 // results are zero until a call of this branch has returned ErrCancelled, so they are the same on every replay.
+//
+// Processes of releases 3 and 4 do not store the time and reason when they cancel a run or its child, and they lose both values in
+// ContinueAsNew. reason is then empty. at is the deadline if the run timed out, and otherwise the moment when the run noticed the
+// cancellation.
 func (c *Context) Cancellation() (at time.Time, reason string) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()

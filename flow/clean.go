@@ -8,6 +8,8 @@ import (
 
 // cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. If the run was clean when
 // the activation began, a cancellation may skip the next step. Otherwise that step must be attempted; see cancelGuard.
+//
+// The run stores whether it is clean. A run that waits in Sleep is clean, and a run whose process has crashed is not.
 type cleanState struct {
 	beganClean bool // the run was clean when the activation began; constant once the run is loaded
 

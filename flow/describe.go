@@ -45,6 +45,8 @@ type Description struct {
 	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
 	//
 	// IgnoreCancel in Options.Step does not count. A step whose first attempt ended in a crash has left no record, and is not listed.
+	//
+	// Steps that an engine of release 3 or 4 executed are not listed either, because those releases do not record IgnoreCancel.
 	UnreachedPayments []string
 }
 

@@ -9,6 +9,8 @@ import (
 // This file keeps a cancelled run from making calls in search of checkpoints that need no undoing.
 
 // missesPayment reports whether d has missed a begun payment. A step of an earlier release has no role, and may be one.
+//
+// Every step that release 3 or 4 stored therefore counts as a payment.
 func (dr *dryRunner) missesPayment(d dryRun) bool {
 	return slices.ContainsFunc(dr.activation.begunSteps(runformat.PaymentRole, ""), func(name string) bool {
 		return d.stepsByName[runformat.ParseCall(name).Name] == nil

@@ -22,6 +22,9 @@ import (
 )
 
 // Options configures an Engine. The zero value is valid.
+//
+// The engine rounds its deadlines, and the readings of a custom clock, up to the next microsecond. After the year 2240, the rounding is
+// coarser.
 type Options struct {
 	// Queue names a separate set of collections, run IDs and workers. It has only ASCII letters and digits. The
 	// default is the queue without a name.

@@ -48,6 +48,9 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 //     apply the request after Resume.
 //   - ErrNoReply: yes, if the error's text says that the reply could not be encoded. Otherwise read the state to find out.
 //   - ErrDamaged: yes, if the error's Field is "reply", which means that the reply does not decode. Otherwise the run is damaged.
+//
+// During an upgrade from release 3 or 4, a request can be left unanswered when an old process reruns the run or executes its ContinueAsNew.
+// Ask then returns ErrNoReply, but only after a new engine has executed the run.
 func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key string, reply any) error {
 	ctx, err := validateWaitForRun(ctx, id)
 	if err = cmp.Or(err, validateName("key", key), validateTarget("reply", reply)); err != nil {

@@ -36,6 +36,9 @@ import (
 //   - A DONE run that had continued as new no longer has its first input. If it is rewound, and an unread signal of SignalWithStart later
 //     makes it start over, it uses its latest input.
 //
+// A run cannot be forked into a copy with a new ID. Signals and the run's parent would still address the old ID, and the two runs could
+// refund the same charge.
+//
 // Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, if an
 // action might be repeated or left open, or if the run has received ErrCancelled and would repeat more than its last step.
 // Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.

@@ -29,6 +29,9 @@ type StepOptions struct {
 	// If a run is cancelled after a deploy has added or removed calls, the function must still reach its stored results in order to undo them.
 	// The run may therefore execute further steps. An added sleep then ends at once, and an added wait for a signal or for a cancelled child
 	// blocks the run. The run can also be blocked if one of the further steps is new and has this option.
+	//
+	// Set the option on every step that your own code undoes. If the function also uses actions, the engine delays a cancellation only to
+	// reach the stored results of steps that have this option.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
 	// That takes up to about a second, or no time if this engine made the request. The engine still waits for the step and keeps its

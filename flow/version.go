@@ -14,6 +14,9 @@ import (
 // Version must be the function's first call, and current must not be negative. If the run's version is above current, this engine's
 // code is too old. The run is then retried at intervals of up to 10 s, until another engine takes it. A function without the call
 // counts as version 0, so keep the call once you have added it.
+//
+// The separate deploy of Version(c, 0) is unnecessary if the function begins with an action, because an action is recorded before it
+// executes.
 func Version(c *Context, current int) int {
 	c.beginExclusiveUse()
 	isFirst := !c.hasMadeCall

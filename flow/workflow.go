@@ -67,6 +67,8 @@ func (e *Engine) checkNewNameLocked(caller, name string, isTaken bool) {
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
 // all. The run keeps its ID, labels, state, replies, unread signals, stream and deadline. It also keeps a cancellation that no call has
 // returned yet. Its unfinished children from StartChild are cancelled. An open action blocks the run, so call Keep first.
+//
+// A run that is not a child keeps its original input beside the new one, so both count toward the 16 MiB of its document.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
 
 type continueAsNewError struct{ in any }

@@ -16,6 +16,9 @@ import (
 )
 
 // Options configures the monitor. The zero value shows the whole execution store, read-only.
+//
+// A page may send about 100 queries in sequence for each store or queue. Each query has a timeout, but the page as a whole has none, unless
+// your middleware sets a deadline.
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store

@@ -42,6 +42,9 @@ const (
 // The number of round trips does not grow for up to 20,000 events. Larger batches are split, as are those with over 100,000 deliveries that
 // have a key, or 8 MiB of identifiers.
 //
+// If a call has several events, and Append rejects one because its ID is already in use, Append deletes the other events that it has just
+// inserted. That needs the privilege remove on the events collection.
+//
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
 // writes nothing, if:
 //   - a message has no ID, type or handlers, cannot be encoded as JSON, is not valid UTF-8, or has an ID,

@@ -42,6 +42,9 @@ type BusConfig struct {
 
 // Bus publishes events to subscribers and runs their handlers. Any number of processes can share the work.
 // Create a Bus with NewBus, and call Subscribe before Run. Its methods are safe for concurrent use.
+//
+// A Bus finds deliveries through an index on their due time. Finished deliveries leave deleted keys at the start of that index, which slow
+// down queries for up to about a minute. Like a relay, a busy Bus therefore starts most queries where it last found work.
 type Bus struct {
 	store          *Store
 	cfg            BusConfig

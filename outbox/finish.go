@@ -25,6 +25,8 @@ import (
 // handler's writes. To keep those writes from committing twice, Complete reports a lost lease for a delivery
 // that was already completed before the transaction.
 //
+// A completed delivery keeps its token, so that a worker that gets no reply from MongoDB can check whether its write was applied.
+//
 // Returns a *LeaseLostError listing the deliveries whose leases were lost. Outside a transaction, the other
 // deliveries are still completed; inside one, return the error to abort it. Returns ErrInvalid if a delivery
 // has no ID or token, and ErrOutsideTransaction if ctx has a session without an open transaction. Returns

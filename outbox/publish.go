@@ -78,6 +78,9 @@ func (b *Bus) subscribersOf(typ string) []string {
 // The same applies to load shedding, and happens earlier if ctx's deadline is near.
 //
 // Write conflicts use up part of RelayConfig.HandlerTimeout, and a timeout is a failed attempt.
+//
+// After a restore from a backup without Store.AfterRestore, a new event can get the ID of an event that was already forwarded. If the two
+// payloads differ, the relay dead-letters the new event instead of dropping it as a duplicate.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {

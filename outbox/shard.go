@@ -23,6 +23,12 @@ import (
 // A transaction whose coordinating shard is down blocks its keys until that shard returns. It may also block the first stored delivery of
 // the next key in sort order. A bus tries a blocked delivery every 5 s, which delays the handler's other keys by about 500 ms.
 //
+// While you publish steadily, MongoDB may fail to move a chunk of an outbox collection, with the error LockTimeout. If that persists, raise
+// the server parameter migrationLockAcquisitionMaxWaitMS on the shards.
+//
+// An event, its key's counter and its deliveries are separate documents, so one event can depend on three shards. If the shard that holds
+// the event is down, its deliveries wait without using up an attempt.
+//
 // Returns ErrInvalid, and changes nothing, if ctx has an open transaction, the server is not a router (mongos),
 // a collection is already sharded by another key, or it has a unique index that does not start with the field
 // of its shard key. Also returns the errors of Setup.

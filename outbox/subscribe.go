@@ -40,6 +40,8 @@ type Event[T Payload] struct {
 }
 
 // SubscribeOptions configures how a handler runs. The zero value of each field selects its default.
+//
+// Raise Timeout on a slow server. If a write takes 2 s, the default lets a transactional handler make about five writes.
 type SubscribeOptions struct {
 	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with
 	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side

@@ -63,6 +63,12 @@ const (
 //   - ctx's error if ctx was done before the commit was sent. Nothing is committed.
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
+//
+// Under overload, Transaction waits while its client has about maxPoolSize transactions (100 by default) in flight, so that those
+// transactions can finish.
+//
+// A handler that calls Transaction itself occupies its worker for as long as write conflicts last. So does a workflow that calls
+// flow.Transaction. In contrast, a Transactional handler or Bus.Forward frees its worker after 2 s of conflicts.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
 	return s.joinOrTransact(ctx, txnRetries{store: s}, fn)
 }

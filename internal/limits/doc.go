@@ -19,4 +19,7 @@
 // a nudge or the lease on a limit is lost.
 //
 // The limits have a store and a relay of their own, so a pass never waits for the workers that execute runs.
+//
+// Splitting first copies holders to records, and then removes them from the main document. Slots are still assigned only by a
+// compare-and-swap on the main document, so the quotas of a split limit hold too.
 package limits

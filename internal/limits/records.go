@@ -149,6 +149,8 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 }
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.
+//
+// The records of a split limit remain after a downgrade to release 4, so the next upgrade splits the limit again at once.
 func (rs recordStore) updateSplit(ctx context.Context) error {
 	ranges := bson.A{holderRecords.from(rs.limit.ID), startsRecords.from(rs.limit.ID), recheckRecords.from(rs.limit.ID)}
 	rs.limit.IsSplit = true

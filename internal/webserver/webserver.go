@@ -81,6 +81,9 @@ func (g guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // allowsHost prevents DNS rebinding, in which another site points its own name at this server to read the pages.
 // It ignores the port, which an SSH tunnel or a container changes.
+//
+// It accepts localhost, IP addresses, and the names in the flags -listen and -host. While the server listens on loopback, an IP address
+// must be a loopback address too.
 func (g guard) allowsHost(header string) bool {
 	host := strings.TrimSuffix((&url.URL{Host: header}).Hostname(), ".")
 	if strings.EqualFold(host, "localhost") || slices.ContainsFunc(g.Hosts, func(allowed string) bool { return strings.EqualFold(strings.TrimSuffix(allowed, "."), host) }) {

@@ -43,7 +43,7 @@ func TestRecordsAreSummedByKind(t *testing.T) {
 	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` |\n")
 	require.Equal(t, "The store and the outbox were tested under injected server crashes, failovers, lost replies and other faults: "+
 		"3 of 2,617 acknowledged operations were lost or applied twice, and **other checks failed**. "+
-		"History checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
+		"Linearizability checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
 		strings.ReplaceAll(r.summary(), "\n", " "))
 }
 
@@ -107,7 +107,7 @@ func TestProcessKillsAreReportedSeparately(t *testing.T) {
 	require.Equal(t, without.headline(), with.headline())
 	require.NotContains(t, without.summary(), "Separate")
 	require.Contains(t, strings.ReplaceAll(with.summary(), "\n", " "),
-		" Separate tests killed 11 relay and bus processes during 1,640 deliveries; no event was lost or reordered. ")
+		" Separate tests killed 11 worker processes during 1,640 deliveries; no event was lost or reordered. ")
 	require.Contains(t, parseReport(t, `{"process_kills":1,"failed":true}`+"\n"+kills).processKills(), "**a test failed**")
 }
 

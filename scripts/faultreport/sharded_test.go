@@ -29,8 +29,8 @@ func TestShardedVersionsShareOneTable(t *testing.T) {
 
 All unknown outcomes were resolved.
 
-`+"- 7.0.34 was measured with `DURATION=45s`. History checks of 6 loads and commits found 2 violations.\n"+
-		"- 8.0.23 was measured with `DURATION=10s`. History checks of 0 loads and commits found 0 violations.\n", with.shardedTable())
+`+"- 7.0.34 was measured with `DURATION=45s`. Linearizability checks of 6 loads and commits found 2 violations.\n"+
+		"- 8.0.23 was measured with `DURATION=10s`. Linearizability checks of 0 loads and commits found 0 violations.\n", with.shardedTable())
 
 	unresolved := `{"fault":"a","kind":"shard-kill","version":"7.0.34","unknown":1}`
 	require.Contains(t, parseReport(t, shardedRecords+unresolved).shardedTable(), "**Some unknown outcomes were not resolved.**")

@@ -54,12 +54,12 @@ func (r *report) processKills() string {
 		result = "**a test failed**"
 	}
 	return fmt.Sprintf("Separate tests killed %s during %s; %s.",
-		count(r.kills.ProcessKills, "relay and bus processes"), count(r.kills.Deliveries, "deliveries"), result)
+		count(r.kills.ProcessKills, "worker processes"), count(r.kills.Deliveries, "deliveries"), result)
 }
 
 // historyChecks returns one sentence about all histories.
 func (r *report) historyChecks() string {
 	total := sumRecords(r.histories)
-	return fmt.Sprintf("History checks of %s found %s.",
+	return fmt.Sprintf("Linearizability checks of %s found %s.",
 		count(total.Loads+total.Commits, "loads and commits"), count(total.Violations, "violations"))
 }
