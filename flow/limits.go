@@ -12,7 +12,8 @@ import (
 )
 
 // Limit restricts the runs and steps that name it in a Ticket, across all engines of a queue. Each takes a slot, and waits
-// until both quotas have one. A wait holds no goroutine and no worker, unless another branch of the run is working.
+// until both quotas have one. A wait holds no goroutine and no worker, unless another branch of the run is working. A waiting branch takes
+// a free slot even while the other branches are working.
 //
 // Slots go to the highest priority first, then to each key in turn, and then to the oldest ticket. The zero Limit admits everything. Work
 // that gets a slot is not spread evenly over processes: one engine takes it until all its Options.Workers are busy, and only then do other

@@ -7,7 +7,8 @@ import (
 )
 
 // Map calls fn for each item, in order and with at most limit items in progress, and returns the results in that order. Each
-// item is a branch as in Parallel, and the next one begins as soon as any has succeeded. An item that waits is still in progress.
+// item is a branch as in Parallel, and the next one begins as soon as any has succeeded. An item that waits is still in progress. If an
+// item is one slow call, it needs no child: use a Step with StepOptions.Ticket and StepOptions.Interruptible.
 //
 // name must be unique among the run's calls of Map, and limit must be positive. fn must put i or the item into the names of its
 // calls. items must have the same order on every replay.

@@ -13,7 +13,8 @@ import (
 )
 
 // Answer waits for one request from Engine.Ask, calls fn with its payload, and replies with fn's result. The wait is a WaitForSignal, with
-// the same checkpoint, timeout and errors. It also takes a signal from Engine.Signal, and then discards the reply.
+// the same checkpoint, timeout and errors. Unlike a step, it may be called repeatedly with one name. It also takes a signal from
+// Engine.Signal, and then discards the reply.
 //
 // fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
 // state of Context.SetState, and the first stored reply is final, even if a deploy or Engine.Resume makes a replay compute another. If it

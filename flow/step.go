@@ -55,8 +55,9 @@ type StepOptions struct {
 	// does a step with a Ticket.
 	//
 	// The option saves nothing on a single step, and little on slow steps. It also delays a cancellation that follows a crash, or a shutdown
-	// that interrupted a step. The engine cannot know which of the next ten steps have executed, so it executes them all. For example, if the
-	// process crashes in the seventh of 15 such steps and the run is then cancelled, the eleventh step is the one that returns ErrCancelled.
+	// that interrupted a step. The steps form groups of ten. The engine cannot know which steps of the current group have executed, so it
+	// finishes that group. For example, if the process crashes in the seventh of 15 such steps and the run is then cancelled, the eleventh
+	// step is the one that returns ErrCancelled.
 	MayRepeatAfterCrash bool
 	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count against Timeout.
 	// Engine.Cancel ends the wait, unless a crashed process may have begun the step. The run is blocked if the ticket is invalid, or names a

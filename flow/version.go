@@ -6,10 +6,11 @@ import (
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
-// Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. Raise current with each change
-// that runs in progress must not get, and branch on the result. A run has version 0 if code without this call has already stored a
-// checkpoint or a wait. A run that is still in its first step has stored neither, so after a crash it gets current, like a new run. So
-// before you change the first step, or put a call ahead of it, deploy Version(c, 0) with no other change.
+// Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. That is the version of the
+// first process that executes the run, and not of the process that calls Start. Raise current with each change that runs in progress must
+// not get, and branch on the result. A run has version 0 if code without this call has already stored a checkpoint or a wait. A run that is
+// still in its first step has stored neither, so after a crash it gets current, like a new run. So before you change the first step, or put
+// a call ahead of it, deploy Version(c, 0) with no other change.
 //
 // Version must be the function's first call, and current must not be negative. If the run's version is above current, this engine's
 // code is too old. The run is then retried at intervals of up to 10 s, until another engine takes it. A function without the call

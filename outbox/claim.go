@@ -57,8 +57,8 @@ const (
 // that waits for a shard to commit a transaction, if others are due. Otherwise it waits for that commit, and fails after about 4 s.
 //
 // If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries. Bus.Drain returns it too, and
-// Bus.Run logs it. It releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid if opts
-// is invalid or ctx has an open transaction.
+// Bus.Run logs it. Claim releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid if
+// opts is invalid or ctx has an open transaction.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err

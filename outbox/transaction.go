@@ -47,7 +47,8 @@ const (
 // relay or bus must keep running. With the strict Stable API, the abort must reach the same mongos as the transaction. Once a commit has
 // been sent through a mongos, Transaction sends no abort, because the abort could race with the commit.
 //
-// If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins.
+// If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins. It waits while the
+// client has about maxPoolSize transactions (100 by default) in flight, so that those can finish.
 //
 // If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
 // commands must not run concurrently with them.
@@ -63,9 +64,6 @@ const (
 //   - ctx's error if ctx was done before the commit was sent. Nothing is committed.
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
-//
-// Under overload, Transaction waits while its client has about maxPoolSize transactions (100 by default) in flight, so that those
-// transactions can finish.
 //
 // A handler that calls Transaction itself occupies its worker for as long as write conflicts last. So does a workflow that calls
 // flow.Transaction. In contrast, a Transactional handler or Bus.Forward frees its worker after 2 s of conflicts.
