@@ -56,6 +56,7 @@ func (st *activeRunner[T]) renewHeldLeases(ctx context.Context) {
 	}
 	switch {
 	case err == nil:
+	case errors.Is(ctx.Err(), context.Canceled): // the runner has stopped, and needs no lease any more
 	// The server responds, so a single document, such as one on an unavailable shard, may have failed the whole command.
 	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
 		st.renewSeparately(ctx, leases, time.Duration(st.writeLatency.Load()), func() {})
