@@ -18,17 +18,17 @@ var limitsCounts = []flowCount{
 	{"lost_replies", "lost replies"},
 	{"exceeded_quotas", "exceeded quotas"},
 	{"unfinished", "unfinished runs"},
-	{"leaked_slots", "leaked slots"},
-	{"outlived_leases", "attempts that continued after their worker had lost its lease"},
-	{"repeated_attempts", "attempts that were repeated after a crash or a lost lease"},
+	{"leaked_slots", "slots that were never freed"},
+	{"outlived_leases", "that continued after their worker had lost its lock on the run"},
+	{"repeated_attempts", "that repeated an interrupted attempt"},
 	{"split_runs", "more runs"},
 	{"holder_records", "documents to track slots"},
 	{"leaked_records", "of them behind"},
 }
 
-const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s. " +
-	"A quota is allowed to be exceeded in two cases, so the test exempted %s, and %s. " +
-	"These results include %s under split limits. Those limits created at least %s, and left %s."
+const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
+	"A step may exceed a quota in two cases, so the test exempted those attempts: %s, and %s.\n\n" +
+	"The results include %s under split limits. Those limits created at least %s, and left %s."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord
@@ -47,11 +47,15 @@ func (r *report) addLimits(topology string, line []byte) error {
 	if failed, _ := rec["failed"].(bool); failed {
 		text += " **The test failed.**"
 	}
-	r.limits[topology] = markdown.Wrap(text, lineWidth) + "\n"
+	var paragraphs []string
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		paragraphs = append(paragraphs, markdown.Wrap(paragraph, lineWidth)+"\n")
+	}
+	r.limits[topology] = strings.Join(paragraphs, "\n")
 	return nil
 }
 
-// limitsResults has a paragraph for each topology.
+// limitsResults has the paragraphs of each topology.
 func (r *report) limitsResults() string {
 	var paragraphs []string
 	for _, topology := range slices.Sorted(maps.Keys(r.limits)) {

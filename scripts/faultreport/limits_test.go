@@ -11,12 +11,12 @@ const limitsRecords = `{"limits":"replica set of three","failed":false,"runs":10
 	`"split_runs":800,"holder_records":950,"leaked_records":0,` +
 	`"lost_replies":900,"exceeded_quotas":0,"unfinished":0,"leaked_slots":0,"outlived_leases":12,"repeated_attempts":7}` + "\n"
 
-func TestLimitsResultsHaveAParagraphPerTopology(t *testing.T) {
+func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
-		"It found 0 exceeded quotas, 0 unfinished runs and 0 leaked slots. A quota is allowed to be exceeded in two cases, so the test " +
-		"exempted 12 attempts that continued after their worker had lost its lease, and 7 attempts that were repeated after a crash " +
-		"or a lost lease. These results include 800 more runs under split limits. Those limits created at least 950 documents " +
+		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. A step may exceed a quota in two cases, " +
+		"so the test exempted those attempts: 12 that continued after their worker had lost its lock on the run, and 7 that repeated " +
+		"an interrupted attempt. The results include 800 more runs under split limits. Those limits created at least 950 documents " +
 		"to track slots, and left 0 of them behind."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
@@ -24,7 +24,7 @@ func TestLimitsResultsHaveAParagraphPerTopology(t *testing.T) {
 	failure := strings.NewReplacer("replica set of three", "standalone", "false", "true", `"leaked_slots":0`, `"leaked_slots":2`)
 	both := strings.Join(strings.Fields(parseReport(t, failure.Replace(limitsRecords)+limitsRecords).limitsResults()), " ")
 	require.Contains(t, both, passed+" On a standalone,")
-	require.Regexp(t, `2 leaked slots\..* \*\*The test failed\.\*\*$`, both)
+	require.Regexp(t, `2 slots that were never freed\..* \*\*The test failed\.\*\*$`, both)
 }
 
 func TestLimitsRecordNeedsEveryCount(t *testing.T) {
