@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"runtime/pprof"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -79,6 +80,17 @@ func (k *killable) close() {
 	defer cancel()
 	_ = k.client.Disconnect(ctx) // fails if the client was killed
 	k.markDead()
+}
+
+// waitForBackgroundAborts returns once no transaction is being aborted. Disconnect does not interrupt a server selection, so the
+// abort of a killed client lasts until its selection times out, which is longer than the check for leaked goroutines waits.
+func waitForBackgroundAborts(tb testing.TB) {
+	tb.Helper()
+	require.Eventually(tb, func() bool {
+		var profile bytes.Buffer
+		_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // a Buffer never fails
+		return !bytes.Contains(profile.Bytes(), []byte("abortInBackground"))
+	}, time.Minute, 50*time.Millisecond, "an abort has outlived its client")
 }
 
 // DialContext implements options.ContextDialer.

@@ -59,6 +59,7 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 		}
 	}
 	w.report(ran)
+	defer waitForBackgroundAborts(t)
 	for i, v := range h.violations {
 		if i == 5 {
 			t.Errorf("and %d more", len(h.violations)-i)
