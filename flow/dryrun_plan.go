@@ -34,6 +34,12 @@ const maxExtraStepAttempts = 20
 
 // These constants limit the calls that a cancelled run makes to find checkpoints that a dry run has missed. Otherwise a removed step could
 // delay the cancellation forever. "MissedStop" means that the dry run did not reach a call at which the real run had been waiting.
+//
+// The outcome of the dry run decides what the cancelled run may execute. A run can exceed these bounds; see chooseExtraCalls.
+//   - If the dry run reached that call after a guess, the calls before it may execute.
+//   - If the dry run missed that call and failed, up to 1,000 steps may execute.
+//   - If the dry run missed that call and did not fail, up to 20 steps may execute, or none if it needed more than 20 guesses.
+//   - If the dry run failed in any other case, up to 5 steps may execute.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
 // planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
@@ -120,9 +126,9 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 // chooseExtraCalls decides which calls a cancelled run still makes to find checkpoints that the dry run d missed, through a wrong guess or
 // a removed call. newer is the number of checkpoints stored after the missed ones. Each counts as a call already spent on that search.
 //
-// docs/design.md#cancellation has the table of limits. After a missed stop, the first five calls may also be children and sleeps. If the
-// dry run has failed too, they may include a wait for a signal that was the last guess, and steps are retried without limit. The limits are
-// checked only when a guessed call gets its result, so a series of Do steps, or concurrent branches, can exceed them.
+// The comment on maxCallsAfterFailedDryRun lists the limits. After a missed stop, the first five calls may also be children and sleeps. If
+// the dry run has failed too, they may include a wait for a signal that was the last guess, and steps are retried without limit. The limits
+// are checked only when a guessed call gets its result, so a series of Do steps, or concurrent branches, can exceed them.
 //
 // planCancellation also allows five steps if the dry run has missed no checkpoint, but has failed before a step that must finish.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {

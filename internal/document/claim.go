@@ -6,7 +6,8 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 const longLeaseThresholdSeconds = 60
 
 // IsLongLease reports whether a lease from now to until is long enough that due_at must be postponed to
-// until. Otherwise every claim query would have to scan past the document for the whole lease.
+// until. Otherwise every claim query would have to scan past the document for the whole lease. A claim with a shorter lease normally leaves
+// due_at unchanged, because updating the index would double the claim's cost.
 func IsLongLease(now, until float64) bool { return until > now+longLeaseThresholdSeconds }
 
 // excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends strictly

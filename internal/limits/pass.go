@@ -24,8 +24,9 @@ const (
 
 // admissionPass holds the state of one pass, which frees the unused slots of a limit and assigns them to waiting tickets.
 //
-// Under a rate of 10 a minute, a run counts as one of the 10 as soon as a pass admits it. It stops counting a minute after a worker starts
-// it. If that minute began at admission, admitted runs could pile up while all workers are busy, and then begin in a burst.
+// Under a rate of 10 a minute, a run counts as one of the 10 as soon as a pass admits it. It stops counting a minute after a pass sees that
+// a worker has started it. If that minute began at admission, admitted runs could pile up while all workers are busy, and then begin in a
+// burst.
 type admissionPass struct {
 	*passLoop
 	limit                  *limitState

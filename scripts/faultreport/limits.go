@@ -19,16 +19,18 @@ var limitsCounts = []flowCount{
 	{"exceeded_quotas", "exceeded quotas"},
 	{"unfinished", "unfinished runs"},
 	{"leaked_slots", "slots that were never freed"},
-	{"outlived_leases", "that continued after their worker had lost its lock on the run"},
-	{"repeated_attempts", "that repeated an interrupted attempt"},
-	{"split_runs", "more runs"},
-	{"holder_records", "documents to track slots"},
-	{"leaked_records", "of them behind"},
+	{"outlived_leases", "of the attempts"},
+	{"repeated_attempts", "of the attempts"},
+	{"split_runs", "runs"},
+	{"holder_records", "temporary documents"},
+	{"leaked_records", "of those documents"},
 }
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
-	"A step may exceed a quota in two cases, so the test exempted those attempts: %s, and %s.\n\n" +
-	"The results include %s under split limits. Those limits created at least %s, and left %s."
+	"Quotas have two documented exceptions, which the test does not count as violations. " +
+	"A step may continue after its worker has lost the lock on the run (%s), and an interrupted step may be repeated (%s).\n\n" +
+	"The same checks covered another %s, whose limits were split into many documents. " +
+	"The engines created at least %s for these runs, and %s remained at the end."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

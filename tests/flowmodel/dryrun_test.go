@@ -8,13 +8,12 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// This file states the table in docs/design.md#cancellation: the extra calls that a cancelled run may make after
-// a dry run has missed a call that a deploy removed. Calls that a deploy added need no such reason. Unless a function
-// locks j.mu itself, j.mu must be held.
+// This file states the rules in flow/dryrun_plan.go: the extra calls that a cancelled run may make after a dry run has missed a call that a
+// deploy removed. Calls that a deploy added need no such reason. Unless a function locks j.mu itself, j.mu must be held.
 
 const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000
 
-// dryRunRecord has the inputs of that table for one run.
+// dryRunRecord has the inputs of those rules for one run.
 type dryRunRecord struct {
 	checkpoints map[callID]bool // the optional calls that had a checkpoint when the run was last listed
 	stops       map[callID]bool // the optional calls at which it has been suspended
