@@ -35,8 +35,8 @@ const maxExtraStepAttempts = 20
 // These constants limit the calls that a cancelled run makes to find checkpoints that a dry run has missed. Otherwise a removed step could
 // delay the cancellation forever. "MissedStop" means that the dry run did not reach a call at which the real run had been waiting.
 //
-// The outcome of the dry run decides what the cancelled run may execute. A run can exceed these bounds; see chooseExtraCalls.
-//   - If the dry run reached that call after a guess, the calls before it may execute.
+// The outcome of the dry run decides what the cancelled run may execute. A run can exceed these bounds.
+//   - If the dry run made a guess and then reached the call at which the run had been waiting, the calls before it may execute.
 //   - If the dry run missed that call and failed, up to 1,000 steps may execute.
 //   - If the dry run missed that call and did not fail, up to 20 steps may execute, or none if it needed more than 20 guesses.
 //   - If the dry run failed in any other case, up to 5 steps may execute.

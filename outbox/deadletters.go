@@ -15,7 +15,8 @@ import (
 // original sequence number among the unfinished deliveries of its key, but does not start while a later one
 // is running. The order of the IDs does not matter.
 //
-// Requeue takes up to four round trips for every 1,000 deliveries.
+// On a replica set, Requeue takes up to four round trips for every 100 deliveries. On a sharded cluster, it updates the deliveries of one
+// handler and key one at a time, each with its own round trip.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count

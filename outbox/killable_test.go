@@ -82,15 +82,16 @@ func (k *killable) close() {
 	k.markDead()
 }
 
-// waitForBackgroundAborts returns once no transaction is being aborted. Disconnect does not interrupt a server selection, so the
-// abort of a killed client lasts until its selection times out, which is longer than the check for leaked goroutines waits.
+// waitForBackgroundAborts returns once no goroutine of txnAttempt.abortInBackground is left. Disconnect does not interrupt a server
+// selection, so the abort of a killed client lasts until its selection times out, which is longer than the check for leaked goroutines
+// waits. The timeout must stay below maxTxnLifetime, which would end even a leaked abort.
 func waitForBackgroundAborts(tb testing.TB) {
 	tb.Helper()
 	require.Eventually(tb, func() bool {
 		var profile bytes.Buffer
 		_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // a Buffer never fails
 		return !bytes.Contains(profile.Bytes(), []byte("abortInBackground"))
-	}, time.Minute, 50*time.Millisecond, "an abort has outlived its client")
+	}, time.Minute, 50*time.Millisecond, "an abort of this test or a parallel test is still running")
 }
 
 // DialContext implements options.ContextDialer.

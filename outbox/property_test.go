@@ -59,7 +59,6 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 		}
 	}
 	w.report(ran)
-	defer waitForBackgroundAborts(t)
 	for i, v := range h.violations {
 		if i == 5 {
 			t.Errorf("and %d more", len(h.violations)-i)
@@ -67,6 +66,7 @@ func TestPropertyOrderAndNothingLost(t *testing.T) {
 		}
 		t.Errorf("violated after %s: %s", ran.Round(time.Second), v)
 	}
+	waitForBackgroundAborts(t)
 }
 
 // report logs the statistics of the run.

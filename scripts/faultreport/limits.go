@@ -19,18 +19,18 @@ var limitsCounts = []flowCount{
 	{"exceeded_quotas", "exceeded quotas"},
 	{"unfinished", "unfinished runs"},
 	{"leaked_slots", "slots that were never freed"},
-	{"outlived_leases", "of the attempts"},
-	{"repeated_attempts", "of the attempts"},
+	{"outlived_leases", "of these"},
+	{"repeated_attempts", "of these"},
 	{"split_runs", "runs"},
 	{"holder_records", "temporary documents"},
 	{"leaked_records", "of those documents"},
 }
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
-	"Quotas have two documented exceptions, which the test does not count as violations. " +
-	"A step may continue after its worker has lost the lock on the run (%s), and an interrupted step may be repeated (%s).\n\n" +
-	"The same checks covered another %s, whose limits were split into many documents. " +
-	"The engines created at least %s for these runs, and %s remained at the end."
+	"The test allows two documented exceptions. A step that continues after its worker has lost the lock on the run may exceed a " +
+	"concurrency limit; the test saw %s. A step that is repeated after an interruption may exceed a rate limit; the test saw %s.\n\n" +
+	"These results include another %s, whose limits were split into many documents. " +
+	"The engines created at least %s to track these runs, and %s remained at the end."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

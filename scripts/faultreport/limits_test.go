@@ -14,11 +14,11 @@ const limitsRecords = `{"limits":"replica set of three","failed":false,"runs":10
 func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
-		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. Quotas have two documented exceptions, " +
-		"which the test does not count as violations. A step may continue after its worker has lost the lock on the run " +
-		"(12 of the attempts), and an interrupted step may be repeated (7 of the attempts). " +
-		"The same checks covered another 800 runs, whose limits were split into " +
-		"many documents. The engines created at least 950 temporary documents for these runs, and 0 of those documents remained at the end."
+		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. The test allows two documented exceptions. " +
+		"A step that continues after its worker has lost the lock on the run may exceed a concurrency limit; the test saw 12 of these. " +
+		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these. " +
+		"These results include another 800 runs, whose limits were split into many documents. " +
+		"The engines created at least 950 temporary documents to track these runs, and 0 of those documents remained at the end."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
 

@@ -236,7 +236,7 @@ func testSplitEnds(f *splitFleet) {
 	f.requireStored("BUSY", 0, 0)
 }
 
-// testReleaseRepairsSplitLimit follows docs/compatibility.md#split-limits.
+// testReleaseRepairsSplitLimit follows docs/compatibility.md#downgrading.
 func testReleaseRepairsSplitLimit(f *splitFleet) {
 	f.enqueue("busy-1", "busy-2", "busy-3")
 	f.drainNew()
