@@ -38,7 +38,8 @@ type Changes struct {
 	Processed string
 	// Trace is a step to append to the execution's timeline, or nil. It can be a map, a bson.D or a struct
 	// (with bson tags, else json tags), and follows the encoding rules of Spawn.Input. The store numbers the
-	// steps, and writes each number to the step's "index" field.
+	// steps, and writes each number to the step's "index" field. Atlas Free and Flex clusters allow a document only 50 levels of nesting,
+	// which limits the depth of Trace and Spawn.Input. An execution's state is not affected, because it is not stored as nested BSON.
 	Trace any
 	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along
 	// with their dead letters. If an entry's Token belongs to a lease that was lost, the commit fails with
@@ -58,7 +59,8 @@ type Changes struct {
 	ReplaceSnapshot bool
 }
 
-// Emit is an event for another execution or an external system.
+// Emit is an event for another execution or an external system. The store does not tie events to Go types, because it must hold the events
+// of any engine that is built on it.
 type Emit struct {
 	// TargetID is the ID of the receiving execution, or empty if there is none.
 	TargetID string

@@ -20,7 +20,9 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// This file contains the writes that lease the due executions selected in claim.go.
+// This file contains the writes that lease the due executions selected in claim.go. A claim normally takes two commands. A query reads the
+// executions that have been due longest, with their events. One updateMany then leases those executions, unless their events have changed
+// since the query.
 
 // claimInterruptedError means that an attempt to lease an execution timed out or lost its connection. No
 // lease was obtained, so the claim can be retried.

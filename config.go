@@ -26,7 +26,8 @@ const (
 )
 
 // Config configures a Store. The zero value is valid: every field has a default. New rejects an invalid field
-// with a *ValidationError that names it.
+// with a *ValidationError that names it. There are no functional options, because a plain struct can be filled step by step, and compared
+// in a test.
 //
 // Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax,
 // SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, if a process omits KindTimer

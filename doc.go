@@ -100,7 +100,8 @@
 //   - In a long outage of a receiver, each execution retries about 24 times an hour by default, with several commands per retry. If all
 //     calls hang, a relay makes only Workers attempts per HandlerTimeout, for all receivers together.
 //   - After repeated crashes, other work pauses for an entry's last attempt, for at most LeaseFor in total. The attempt first waits, for up
-//     to half of the pause, until the results of running work are stored.
+//     to half of the pause, until the results of running work are stored. If several handlers were running during a crash, the relay cannot
+//     know which one caused it. After repeated crashes, it therefore also retries fewer of those handlers at a time, to isolate the cause.
 //   - Because that last attempt may hang, other entries that are suspected of the crashes wait for it for at most 10 times LeaseFor. One
 //     of them can then crash the process, which dead-letters the slow entry. Requeue that entry, and set LeaseFor above a tenth of your
 //     longest handler call.

@@ -29,6 +29,8 @@ import (
 //
 // Load does not transfer pending entries, so its cost does not depend on their number.
 //
+// Load fills a pointer instead of taking a type parameter, because that is the MongoDB driver's own style.
+//
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.
 // Returns ErrInvalid if exe is not a valid Execution or id is invalid.

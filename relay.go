@@ -72,7 +72,8 @@ type RelayConfig struct {
 	// about 200 ms. At most 2*Batch claimed executions wait for a worker.
 	Batch int
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
-	// at most 100 IDs, and requires Config.ClaimByDefinition.
+	// at most 100 IDs, and requires Config.ClaimByDefinition. When one execution sends an event to another, the sender's DefinitionID decides
+	// which relays may deliver it. The handler can read that ID with DefinitionID(ctx).
 	Definitions []string
 	// IDRange limits the relay to the executions in a range of IDs. The default is all. If Store.Shard has put the
 	// range on one shard, the relay polls only that shard. The ranges of all relays must cover every ID: nothing

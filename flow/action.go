@@ -33,7 +33,7 @@ type registeredAction struct {
 // defaults from Options.Step. If an engine lacks an open action of a run, the run is retried as if the engine lacked its workflow.
 //
 // An action costs one write and one read more than an ordinary step. If the run fails, storing the decision to undo costs one write, and so
-// does each undo.
+// does each undo. The names of all actions that a run may have to undo count toward the 16 MiB of the run's document.
 //
 // RegisterAction panics if an argument is nil or invalid, if another action has the name, or if Run or Drain is in progress.
 func RegisterAction[In, Out any](

@@ -18,7 +18,9 @@ import (
 //
 // fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
 // state of Context.SetState, and the first stored reply is final, even if a deploy or Engine.Resume makes a replay compute another. If it
-// cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause.
+// cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause. The replies and the state are stored in the run's own document, so any
+// process can read them without the workflow's code. The cost is that the stored replies are read and written each time that the run
+// continues.
 //
 // A request that WaitForSignal has taken stays unanswered until a deploy replaces that call with Answer. After Resume of a failed child,
 // the parent replays the Select that chose the child, so requests wait until the child has ended again.

@@ -18,8 +18,9 @@ import (
 
 // Rewind drops the checkpoint with the name from, such as "step tax", and all later ones, also in other branches. It reopens a finished
 // run. Nothing is undone, and every step that then executes has a new IdempotencyKey, so effects are repeated. except names checkpoints to
-// keep, and pending waits that keep their deadlines. Dropped signals become unread again, except from itself, and dropped children are
-// deleted. See docs/repair.md for the rules.
+// keep, and pending waits that keep their deadlines. A step that is still retrying has no result to keep, so supply one with ResolveStep
+// before you name the step in except. Dropped signals become unread again, except from itself, and dropped children are deleted. See
+// docs/repair.md for the rules.
 //
 // First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. Until from has a new
 // checkpoint, repeating the call changes nothing, so repeat it after an error of the database.

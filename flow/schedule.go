@@ -18,7 +18,8 @@ import (
 // input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
 // started the schedule, and must return a later one; package flow/cron makes such a function. Both functions may be
 // called concurrently, and more than once for a time. Runs may overlap; see ScheduleWith. For jitter, derive the offset
-// from the time, so that next is deterministic: the ID is what keeps a retry or a restart from starting a second run.
+// from the time, so that next is deterministic: the ID is what keeps a retry or a restart from starting a second run. Two engines that
+// start the run for one time also choose the same ID, so a schedule needs no leader election.
 //
 // Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
 // while no engine was running or the schedule was paused or stopped, only the latest gets a run. If a run cannot be started, because

@@ -14,6 +14,9 @@ import (
 
 // Delivery tracks the delivery of one event to one handler. It is plain data: ID and Token are enough to
 // complete, release or retry it, even from another process.
+//
+// Each delivery is a separate document. A publisher's transaction therefore locks no document that a worker writes, so a slow publisher
+// cannot block deliveries. If a key's deliveries shared one document, publishers and workers would wait for each other.
 type Delivery struct {
 	// ID has the form "<handler ID>:<event ID>".
 	ID string

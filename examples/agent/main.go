@@ -12,7 +12,8 @@
 // With -d timeout=10m, it is cancelled after that time.
 //
 // Begin reading at workflows.go. job.go keeps the state and the budget, and events.go streams a run to the web page in page/.
-// docs/proxy.md has a configuration for nginx.
+// docs/proxy.md has a configuration for nginx. When nginx removes a path prefix, it also decodes %2F in the path to a slash. This service
+// puts run IDs in the path, so they must not contain a slash behind such a proxy. The monitor accepts any ID.
 package main
 
 import (

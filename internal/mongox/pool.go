@@ -103,7 +103,8 @@ func takeSlot(ctx context.Context, slots chan struct{}) (release func(), err err
 }
 
 // PoolSize returns the MaxPoolSize of a cursor's client. The driver has no getter, so the size is read by
-// reflection from a private struct. That struct is immutable, so no lock is needed.
+// reflection from a private struct. That struct is immutable, so no lock is needed. If a later driver moves the field, known is false. The
+// store then polls for new work instead of listening for notifications, and says so in the log.
 func PoolSize(cursor *mongo.Cursor) (size uint64, known bool) {
 	v := reflect.ValueOf(cursor)
 	for _, field := range []string{"bc", "server", "Server", "cfg", "maxConns"} {

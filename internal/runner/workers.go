@@ -108,7 +108,8 @@ func (st *activeRunner[T]) runWorker(held *heldLease[T]) {
 }
 
 // releaseUnstartedLeases releases leases that no worker has started. It then wakes this runner and other
-// processes, so that one of them claims the work.
+// processes, so that one of them claims the work. If the workers are slower than expected, leases that were claimed in advance are normally
+// released within a second. Released work keeps its place in the queue, and does not use up a delivery attempt.
 func (st *activeRunner[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
 	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {

@@ -28,7 +28,8 @@ type Routing interface {
 	WriteError(err error) error
 
 	// Poll runs a query for work. If partial is true, a shard did not answer in time and docs lacks its documents. So
-	// never conclude from the result that a document does not exist.
+	// never conclude from the result that a document does not exist. Accepting partial results lets delivery continue on the healthy shards
+	// while one shard is down.
 	Poll(ctx context.Context, q Poll) (docs []bson.Raw, partial bool, err error)
 	// IsDegraded reports whether the latest Poll was partial.
 	IsDegraded() bool

@@ -17,7 +17,7 @@ func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. The test allows two documented exceptions. " +
 		"A step that continues after its worker has lost the lock on the run may exceed a concurrency limit; the test saw 12 of these. " +
 		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these. " +
-		"These results include another 800 runs, whose limits were split into many documents. " +
+		"The test also executed 800 runs under limits that are each stored in many documents, and the findings above cover these too. " +
 		"The engines created at least 950 temporary documents to track these runs, and 0 of those documents remained at the end."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
