@@ -102,8 +102,8 @@
 //   - After repeated crashes, other work pauses for an entry's last attempt, for at most LeaseFor in total. The attempt first waits, for up
 //     to half of the pause, until the results of running work are stored. If several handlers were running during a crash, the relay cannot
 //     know which one caused it. After repeated crashes, it therefore also retries fewer of those handlers at a time, to isolate the cause.
-//   - Because that last attempt may hang, other entries that are suspected of the crashes wait for it for at most 10 times LeaseFor. One
-//     of them can then crash the process, which dead-letters the slow entry. Requeue that entry, and set LeaseFor above a tenth of your
+//   - Because an entry's last attempt may hang, other entries that are suspected of the crashes wait for it for at most 10 times LeaseFor.
+//     One of them can then crash the process, which dead-letters the slow entry. Requeue that entry, and set LeaseFor above a tenth of your
 //     longest handler call.
 //   - A store notifies other processes at most every 20 ms, through a collection that Setup or the first relay creates. [Store.Close]
 //     sends pending notifications. If a notification takes over 5 s, polling finds the work.

@@ -29,8 +29,8 @@ import (
 // That server and its data are removed when the process exits, even if it is killed. If no source is
 // available, the test fails with a message that says what to install; it is never skipped.
 //
-// Database is safe to call from parallel tests. Because it provides a real server, the library has no in-memory store. You can also fake
-// the few methods that your code calls.
+// Database is safe to call from parallel tests. The library has no in-memory store, because Database provides a real server. To test
+// without a server, fake the few Store methods that your code calls.
 //
 // The package from conda-forge is MongoDB 7.0, and takes 600 MB on disk. MongoDB is under the SSPL, and is used only for tests.
 func Database(tb testing.TB) (*mongo.Client, string) {
