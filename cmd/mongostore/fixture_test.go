@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -60,9 +59,6 @@ func (s *fixture) run(t *testing.T, args ...string) runResult {
 func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput func(out string), args ...string) runResult {
 	t.Helper()
 	env := map[string]string{"MONGOSTORE_URI": s.uri, "MONGOSTORE_QUEUE": s.queueVariable}
-	if !slices.Contains(args, "setup") { // only setup needs more than the application's role
-		env["MONGOSTORE_URI"] = mongotest.ApplicationURI(s.uri)
-	}
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}

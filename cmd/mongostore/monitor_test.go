@@ -32,7 +32,7 @@ func (s *fixture) startMonitor(t *testing.T, args ...string) servedMonitor {
 	printed, ended := make(chan string, 1), make(chan runResult, 1)
 	go func() {
 		defer close(printed)
-		env := map[string]string{"MONGOSTORE_URI": mongotest.ApplicationURI(s.uri), "MONGOSTORE_DB": s.db.Name()}
+		env := map[string]string{"MONGOSTORE_URI": s.uri, "MONGOSTORE_DB": s.db.Name()}
 		out, errs := &mongotest.LogBuffer{OnWrite: func(out string) { printed <- out }}, &mongotest.LogBuffer{}
 		process := processEnvironment{stdout: out, stderr: errs, getenv: func(name string) string { return env[name] }, now: time.Now}
 		code := run(t.Context(), process, append([]string{"monitor", "-listen", "0"}, args...))

@@ -67,7 +67,6 @@ func newFixtureFor(t *testing.T, server *mongotest.Server, schema string, opts f
 			require.NoError(t, e.Shard(t.Context()))
 		}
 	})
-	f.client = mongotest.ApplicationClient(t, f.client)
 	return f
 }
 

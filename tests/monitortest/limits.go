@@ -29,7 +29,7 @@ func NewLimitedRuns(t testing.TB, limits map[string]flow.Limit) *Runs {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "runs with limits", func(client *mongo.Client, database string) {
 		require.NoError(t, OpenLimitedRuns(t, client, database, ServiceLimits()).Engine.Setup(t.Context()))
 	})
-	r := OpenLimitedRuns(t, mongotest.ApplicationClient(t, client), database, limits)
+	r := OpenLimitedRuns(t, client, database, limits)
 	r.Client = client
 	return r
 }

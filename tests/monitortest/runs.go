@@ -31,7 +31,7 @@ func NewRuns(t testing.TB, codec mongostore.Codec) *Runs {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "runs", func(client *mongo.Client, database string) {
 		require.NoError(t, OpenRuns(t, client, database, nil).Engine.Setup(t.Context()))
 	})
-	r := OpenRuns(t, mongotest.ApplicationClient(t, client), database, codec)
+	r := OpenRuns(t, client, database, codec)
 	r.Client = client
 	return r
 }

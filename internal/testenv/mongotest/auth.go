@@ -27,7 +27,7 @@ const (
 func StartWithAuth(tb testing.TB) *Server {
 	tb.Helper()
 	RequireMongod(tb)
-	server, err := openWithAuth(mongod.ReplicaSetOfOne)
+	server, err := openWithAuth()
 	require.NoError(tb, err)
 	tb.Cleanup(server.Stop)
 	return server
@@ -39,15 +39,11 @@ func (s *Server) UserURI(tb testing.TB, database string, collections, actions []
 	tb.Helper()
 	name := rand.Text()
 	require.NoError(tb, s.createUser(tb.Context(), name, database, collections, actions))
-	return s.uriOfUser(name)
+	return strings.Replace(s.uri, loginOf(rootUser), loginOf(name), 1)
 }
 
 // AnonymousURI returns the server's connection string without a login.
 func (s *Server) AnonymousURI() string { return strings.Replace(s.uri, loginOf(rootUser), "://", 1) }
-
-func (s *Server) uriOfUser(name string) string {
-	return strings.Replace(s.uri, loginOf(rootUser), loginOf(name), 1)
-}
 
 func loginOf(user string) string { return "://" + user + ":" + userPassword + "@" }
 
@@ -73,7 +69,7 @@ func createUserWithRole(ctx context.Context, client *mongo.Client, name string) 
 	return client.Database("admin").RunCommand(ctx, user).Err()
 }
 
-func openWithAuth(topology mongod.Topology) (*Server, error) {
+func openWithAuth() (*Server, error) {
 	binary, err := findBinary()
 	if err != nil {
 		return nil, err
@@ -88,21 +84,15 @@ func openWithAuth(topology mongod.Topology) (*Server, error) {
 		return nil, err
 	}
 	// The fewest iterations that the server allows keep logins cheap.
-	cfg := mongod.Config{Binary: binary, Args: []string{"--keyFile", key, "--setParameter", "scramSHA256IterationCount=5000"}}
-	if topology == mongod.ReplicaSetOfOne {
-		cfg.ReplicaSet = mongod.SetName
-	}
+	args := []string{"--keyFile", key, "--setParameter", "scramSHA256IterationCount=5000"}
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	p, err := mongod.Start(ctx, cfg)
+	p, err := mongod.Start(ctx, mongod.Config{Binary: binary, ReplicaSet: mongod.SetName, Args: args})
 	if err != nil {
 		return nil, err
 	}
-	uri := p.URI()
-	if cfg.ReplicaSet != "" {
-		uri, err = mongod.SetURI(p), mongod.Initiate(ctx, p)
-	}
-	if err == nil {
+	uri := mongod.SetURI(p)
+	if err = mongod.Initiate(ctx, p); err == nil {
 		err = createRootUser(ctx, uri)
 	}
 	if err != nil {

@@ -88,11 +88,7 @@ func Shared(topology mongod.Topology) (*Server, error) {
 	s := sharedServers[topology]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case s.server != nil || s.err != nil:
-	case wantsRole() && topology != mongod.ShardedServer:
-		s.server, s.err = openWithApplicationUser(topology)
-	default:
+	if s.server == nil && s.err == nil {
 		// Do not use a test's context, because the server outlives the test.
 		s.server, s.err = Open(context.Background(), topology, mongod.OpenOptions{CacheGB: 1, Memory: true})
 	}
@@ -159,9 +155,6 @@ func (s *Server) IsSharded() bool { return s.sharded }
 // [NewProxy]. With several routers, connect to the proxy's URI: a client with [Through] also uses the others.
 func (s *Server) Addr(tb testing.TB) string {
 	tb.Helper()
-	if wantsRole() {
-		tb.Skip("a client of a proxy has no login")
-	}
 	addr, err := proxy.AddrOf(tb.Context(), s.uri)
 	require.NoError(tb, err)
 	return addr
@@ -179,7 +172,7 @@ func (s *Server) Client(tb testing.TB, opts ...*options.ClientOptions) *mongo.Cl
 func Connect(tb testing.TB, uri string, opts ...*options.ClientOptions) *mongo.Client {
 	tb.Helper()
 	// The driver sometimes discovers a server only on the second heartbeat, by default after 10 s.
-	base := options.Client().ApplyURI(uri).SetHeartbeatInterval(time.Second)
+	base := options.Client().ApplyURI(uri).SetHeartbeatInterval(time.Second).SetServerMonitor(preventSecondPoolClear())
 	client, err := mongo.Connect(append([]*options.ClientOptions{base}, opts...)...)
 	require.NoError(tb, err)
 	tb.Cleanup(func() {
