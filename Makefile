@@ -1,5 +1,5 @@
 # `make` lists the targets. Variables, as in `make test PKGS=./outbox`:
-#   PKGS       packages to test; not for test/large  (default: those of the target)
+#   PKGS       packages to test                      (default: those of the target)
 #   TESTFLAGS  extra flags for go test               (e.g. '-run Commit -count 3')
 #   SKIPS      file listing the tests that may skip  (default: any test may)
 #   FUZZTIME   duration of each fuzz target          (default: 10s)
@@ -9,6 +9,7 @@
 #              standalone, or for faults sharded     (default: replicaset)
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
+#   SUITE      another benchmark for bench/peers: members, slow or sustained
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
 
@@ -73,15 +74,10 @@ run_elections   = $(call rerun,elections:,$(1),$(1)-elections,-p 1 -parallel 1 $
 cover_flags = $(if $(COVER),-coverpkg=$(COVERED) -coverprofile=.bin/$(1).out)
 COVERED     = .,./outbox,./flow,./internal/runlog
 
-# The part of test/sharded that CI runs: contract topics and other tests whose commands differ most behind a router.
+# The part of test/sharded that .ci/run full runs: contract topics and other tests whose commands differ most behind a router.
 SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|OutcomeReplicated|Targeting
 SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*|TestLimitOrdersRuns.*|TestLimitHolds.*
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
-
-# The tests that test/role leaves out. They change or list the catalog themselves, or expect the command to list it.
-ROLE_SKIPS_COMMAND = TestSetupReplacesAnUncappedBell|TestSetupOfQueue|TestSetupLeavesTheSettings|TestDoctorOnQueue|TestDoctorOmitsChecks|TestMissingCollectionSuggestsPrefix
-ROLE_SKIPS_DOCTOR  = TestDoctorReportsProblems/(different_keys|collation|not_capped)
-ROLE_SKIPS_FLOW    = TestTransactionKeepsOnlyWrites|TestDatabaseErrorIsNeverReturned|TestEncryptingCodecLeaves|TestChildRunsInItsOwnQueue|TestMissingRunIsNotFound
 
 # The tests of test/driver: those that depend most on the driver's errors, sessions, timeouts and unexported fields.
 DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome|OutcomeReplicated
@@ -98,19 +94,51 @@ CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
 NARROWED = $(PKGS)$(filter -run% -skip% -short% -count%,$(TESTFLAGS))
 
 # Benchmarks use local mongod processes, even if Docker is available.
-bench bench/peers bench/peers/members bench/peers/slow bench/peers/sustained: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
+bench bench/peers: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL: # test/large reads the results of test, and every suite fills all cores
+
+## Everyday
+
 .PHONY: help
 help: ## list the targets
-	@grep -hE '^[a-z/-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  make %-12s %s\n", $$1, $$2 }'
+	@awk -F ':.*## ' '/^## / { printf "\n%s:\n", substr($$0, 4) } /^[-a-z\/]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: demo
 demo: ## run 1,000 orders on a real server while killing workers, and check that none is lost
 	@echo "mongostore: building the demo (the first build takes minutes)"
 	@$(TOOLS) && $(GO) build -o .bin/ ./examples/orders
 	@$(WITHMONGO) -only standalone -- .bin/orders $(ARGS)
+
+.PHONY: test
+test: ## run the quick suite: the ordinary path of each feature of the library, the command and the monitor
+	@echo "mongostore: running the quick suite; the first result takes a minute or more"
+	@$(TOOLS)
+	@$(WITHMONGO) -memory -budget $(if $(NARROWED),/dev/null,tests/budget) -- $(TEST) quick -short -timeout 20m \
+		-p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,quick) $(TESTFLAGS) $(or $(PKGS),$(QUICK_PKGS))
+	@$(if $(NARROWED),,cp .bin/quick.json .bin/quick-complete.json)
+
+.PHONY: fmt
+fmt: ## format the code
+	@gofmt -w $(GOFILES)
+
+.PHONY: lint
+lint: ## run golangci-lint (the first run compiles it, which takes minutes)
+	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./... && \
+		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
+
+.PHONY: vet
+vet: ## run go vet on every module; GOOS and GOARCH select another system
+	@for module in $(MODULES); do $(GO) -C $$module vet -tags mutants ./... || exit; done
+
+.PHONY: shell
+shell: ## open a shell with a temporary standalone server and replica set
+	@$(TOOLS)
+	@$(WITHMONGO) -interactive -- sh -c 'echo "standalone:  $$MONGOSTORE_TEST_URI"; echo "replica set: $$MONGOSTORE_TEST_RS_URI"; \
+		export MONGOSTORE_URI="$$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
+
+## More demos
 
 .PHONY: demo/monitor
 demo/monitor: ## run the demo with the monitor, and keep it open until Ctrl-C
@@ -135,26 +163,16 @@ demo/sharded: ## run the orders demo on a sharded cluster while chunks move and 
 	@$(GO) build -o .bin/ ./examples/orders
 	@.bin/orders -sharded -orders 300 -kills 6 $(ARGS)
 
-.PHONY: shell
-shell: ## open a shell with a temporary standalone server and replica set
-	@$(TOOLS)
-	@$(WITHMONGO) -interactive -- sh -c 'echo "standalone:  $$MONGOSTORE_TEST_URI"; echo "replica set: $$MONGOSTORE_TEST_RS_URI"; \
-		export MONGOSTORE_URI="$$MONGOSTORE_TEST_RS_URI"; exec $${SHELL:-sh}'
-
-.PHONY: test
-test: ## run the quick suite: the library, the command and the monitor, without their large tests
-	@echo "mongostore: running the quick suite; the first result takes a minute or more"
-	@$(TOOLS)
-	@$(WITHMONGO) -memory -budget $(if $(NARROWED),/dev/null,tests/budget) -- $(TEST) quick -short -timeout 20m \
-		-p $(PROGRAMS) -parallel $(PARALLEL) $(call cover_flags,quick) $(TESTFLAGS) $(or $(PKGS),$(QUICK_PKGS))
-	@$(if $(NARROWED),,cp .bin/quick.json .bin/quick-complete.json)
+## More tests; CONTRIBUTING.md says which to run for a change
 
 # Fewer tests run at once than in make test, because large tests that share a core come close to their timeouts.
 .PHONY: test/large
 test/large: .bin/quick-complete.json ## run all tests that make test skips or runs at a smaller size
 	@$(TOOLS)
+	@$(GO) list -f '"Package":"{{.ImportPath}}"' $(or $(PKGS),./...) >.bin/packages.txt
+	@grep -F -f .bin/packages.txt .bin/quick-complete.json >.bin/quick-selected.json
 	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
-		$(call rerun,-short:,quick-complete,large,-timeout 60m -parallel 4 $(call cover_flags,large) $(TESTFLAGS))
+		$(call rerun,-short:,quick-selected,large,-timeout 60m -parallel 4 $(call cover_flags,large) $(TESTFLAGS))
 	@$(WITHMONGO) -memory -- $(call run_elections,large,$(TESTFLAGS))
 
 # An outdated list would omit a new large test.
@@ -182,7 +200,7 @@ test/all: ## repeat test, test/large, /other, /otel and /browser under the race 
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser TESTFLAGS='$(RACE) $(TESTFLAGS)')
 
 .PHONY: test/core
-test/core: ## run the tests of the stores and flow that depend most on the server's version; CI runs them on MongoDB 8
+test/core: ## run the tests of the stores and flow that depend most on the server's version
 	@$(TOOLS)
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) \
 		-run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
@@ -198,7 +216,7 @@ test/sharded: ## run the store contract, the outbox and flow suites and the test
 	@$(WITHMONGO) -only sharded -memory -- $(DEFER_ELECTIONS) $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
 	@$(call run_elections,sharded,$(TESTFLAGS))
 
-test/sharded/quick: ## run the part of test/sharded that CI runs
+test/sharded/quick: ## run the part of test/sharded whose commands differ most behind a router
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./tests/flow
 	@$(DEFER_ELECTIONS) $(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
@@ -229,10 +247,6 @@ test/install: ## install the library, the command and otelmongostore from the la
 	@$(TOOLS)
 	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/with-local-origin HEAD '$(CURDIR)/scripts/check-install'
 
-.PHONY: test/role
-test/role: ## run the quick tests of the command, the monitor and flow as a user with the actions in docs/reference.md#privileges
-	@MONGOSTORE_TEST_ROLE=1 $(TEST) role -short -p 1 -timeout 30m -parallel $(PARALLEL) -skip '$(ROLE_SKIPS_COMMAND)|$(ROLE_SKIPS_DOCTOR)|$(ROLE_SKIPS_FLOW)' $(TESTFLAGS) $(or $(PKGS),./cmd/mongostore ./monitor ./tests/flow ./flow)
-
 .PHONY: test/driver
 test/driver: ## run core tests with the newest driver, which go mod tidy selects for users; go.mod stays unchanged
 	@$(TOOLS) && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
@@ -241,9 +255,23 @@ test/driver: ## run core tests with the newest driver, which go mod tidy selects
 	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/mongox ./internal/codec && \
 		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./tests/flow"
 
-.PHONY: test/slowest
-test/slowest: ## list the 20 slowest tests of the last make test
-	@$(GO) -C tools tool gotestsum tool slowest --num 20 --jsonfile ../.bin/quick.json
+.PHONY: cover cover/check
+cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
+	@$(MAKE) --no-print-directory test test/large cover/check COVER=1
+
+cover/check:
+	@scripts/check-coverage $(COVERAGE) .bin/quick.out .bin/large.out
+
+.PHONY: fuzz
+fuzz: ## fuzz each target for FUZZTIME
+	@$(TOOLS)
+	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/fuzz $(FUZZTIME)
+
+.PHONY: fmt/check
+fmt/check: ## fail if any file needs formatting
+	@files=$$(gofmt -l $(GOFILES)) && if [ -n "$$files" ]; then echo "make fmt would change:"; echo "$$files"; exit 1; fi
+
+## Faults, and the figures in docs/reliability.md
 
 .PHONY: test/faults
 test/faults: FAULT_ENV = MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS)
@@ -288,81 +316,22 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which test/faults*, test/kills and test/mutants left results
 	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
 
-.PHONY: test/long
-test/long: ## run test/all, test/faults, test/mutants and fuzz at full length (takes hours)
-	@MONGOSTORE_TEST_WRITERS=64 MONGOSTORE_TEST_COMMITS=10000 MONGOSTORE_TEST_EXECUTIONS=2000 MONGOSTORE_TEST_STEPS=4000 MONGOSTORE_TEST_DURATION=5m \
-		sh -c '$(MAKE) --no-print-directory test/all && $(MAKE) --no-print-directory test/all TOPOLOGY=standalone PKGS=./tests/store'
-	@$(WITHMONGO) -only replicaset -- $(GO) test -count 1 -v $(RACE) -tags mutants -run TestPropertyTestDetectsMutants ./outbox
-	@$(MAKE) --no-print-directory test/faults DURATION=10m TESTFLAGS='$(TESTFLAGS) $(RACE)'
-	@$(MAKE) --no-print-directory test/mutants
-	@$(MAKE) --no-print-directory fuzz FUZZTIME=1m
-
-.PHONY: cover cover/check
-cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
-	@$(MAKE) --no-print-directory test test/large cover/check COVER=1
-
-cover/check:
-	@scripts/check-coverage $(COVERAGE) .bin/quick.out .bin/large.out
-
-.PHONY: fuzz
-fuzz: ## fuzz each target for FUZZTIME
-	@$(TOOLS)
-	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/fuzz $(FUZZTIME)
+## Benchmarks
 
 .PHONY: bench
-bench: ## benchmark on a replica set and write bench/results.json; BENCH_BASE=revision also measures that revision, BENCH_SHORT=1 runs a smoke test
+bench: ## benchmark on a replica set, and write bench/results.json; see bench/README.md for the settings
 	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench .bin/bench
 	@cd bench && ../$(WITHMONGO) -only replicaset -cache 4 $(if $(BENCH_SHORT),-memory) -- ../.bin/bench
 
+# The suite "members" starts its own replica set.
+PEERS_SERVER = ../../$(WITHMONGO) -only replicaset -cache $(if $(filter slow,$(SUITE)),2,4) $(if $(BENCH_SHORT),-memory) --
+
 .PHONY: bench/peers
-bench/peers: ## benchmark against river and DBOS for Go on PostgreSQL and write bench/peers/results.json; takes BENCH_BASE and BENCH_SHORT too
+bench/peers: ## benchmark against river and DBOS on PostgreSQL, and write bench/peers/results.json; see bench/README.md for SUITE
 	@echo "mongostore: building the benchmark (the first build takes minutes)"
 	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
-	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 4 -- ../../.bin/peers
-
-.PHONY: bench/peers/members
-bench/peers/members: ## benchmark lone workflows and latency on three members that are 1 ms apart, and write the results and table
-	@mkdir -p .bin && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
-	@cd bench/peers && ../../.bin/peers members
-
-.PHONY: bench/peers/slow
-bench/peers/slow: ## benchmark slow handlers in four processes against river and write the results and table; BENCH_ROUNDS=1 runs one round and writes nothing
-	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
-	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 2 -- ../../.bin/peers slow
-
-.PHONY: bench/peers/sustained
-bench/peers/sustained: ## benchmark three minutes of full load and a large backlog against river and DBOS, and write the results and tables
-	@$(TOOLS) && GO='$(GO)' scripts/build-bench bench/peers .bin/peers
-	@cd bench/peers && ../../$(WITHMONGO) -only replicaset -cache 4 $(if $(BENCH_SHORT),-memory) -- ../../.bin/peers sustained
+	@cd bench/peers && $(if $(filter members,$(SUITE)),,$(PEERS_SERVER)) ../../.bin/peers $(SUITE)
 
 .PHONY: bench/pages
 bench/pages: ## regenerate the tables in docs/performance.md and the README from the results of the benchmarks
 	@$(GO) -C bench run . pages
-
-.PHONY: fmt
-fmt: ## format the code
-	@gofmt -w $(GOFILES)
-
-.PHONY: fmt/check
-fmt/check: ## fail if any file needs formatting
-	@files=$$(gofmt -l $(GOFILES)) && if [ -n "$$files" ]; then echo "make fmt would change:"; echo "$$files"; exit 1; fi
-
-.PHONY: build
-build: ## compile all modules
-	@$(GO) build ./...
-	@cd otelmongostore && $(GO) build ./...
-	@cd bench && $(GO) build -o /dev/null .
-	@cd bench/peers && $(GO) build -o /dev/null .
-
-.PHONY: vet
-vet: ## run go vet
-	@for module in $(MODULES); do $(GO) -C $$module vet -tags mutants ./... || exit; done
-
-.PHONY: lint
-lint: ## run golangci-lint (the first run compiles it, which takes minutes)
-	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./... && \
-		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
-
-.PHONY: verify
-verify: fmt/check vet lint cover test/other test/otel test/browser test/race test/install test/driver test/sharded/quick test/faults test/bench demo demo/agent ## run the CI checks on one MongoDB version, without Docker or promtool
-	@BENCH_SHORT=1 BENCH_PEERS=default $(MAKE) --no-print-directory bench bench/peers/sustained
