@@ -10,6 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
+const limitsCollection = "flow__limits_executions"
+
 // dumpedFeatures has, by collection and ID, a part of each snapshot that the features database must hold. Without this check, a
 // fixture could miss its state and still reach its end. docs/storage-format.md#workflows describes the members.
 var dumpedFeatures = map[string]map[string]string{
@@ -37,16 +39,16 @@ var dumpedFeatures = map[string]map[string]string{
 	"flow_mail_executions": {
 		"times-out/kid": `{"parent": {"attached": true, "deadline": "2024-03-01T12:50:00Z"}}`,
 	},
-	"flow__limits_executions": {
+	limitsCollection: {
 		"tenants": `{"overrides": {"raised": {"concurrency": 2}, "stopped": {"concurrency": -1}},
 			"holders": [{"run": "holds"}, {"run": "raised-1"}, {"run": "raised-2"}]}`,
 		"api": `{"overrides": {"": {"concurrency": 1, "rate": 2}}, "holders": [{"run": "step-holds"}]}`,
 	},
 }
 
-// requireDumpedFeatures reads the documents without the library.
-func requireDumpedFeatures(t *testing.T, db *mongo.Database) {
-	for collection, parts := range dumpedFeatures {
+// requireSnapshots reads the documents without the library.
+func requireSnapshots(t *testing.T, db *mongo.Database, dumped map[string]map[string]string) {
+	for collection, parts := range dumped {
 		for id, part := range parts {
 			var doc struct{ Data string }
 			require.NoError(t, db.Collection(collection).FindOne(t.Context(), bson.M{"_id": id}).Decode(&doc), id)

@@ -84,7 +84,7 @@ func TestStoredFeatures(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, "features.json", func(t *testing.T, dir string) {
 		db, recorded := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "features"))
-		requireDumpedFeatures(t, db)
+		requireSnapshots(t, db, dumpedFeatures)
 		u := &upgradedFeatures{t: t, clock: mongostoretest.NewClock(stored.Now)}
 		var err error
 		u.app, err = stored.OpenFeatures(db, u.clock, wf.Options{Name: "current"})

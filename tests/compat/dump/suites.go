@@ -39,6 +39,13 @@ var populate = map[string]func(ctx context.Context, uri string, db *mongo.Databa
 		read, err := stored.ReadFeatures(ctx, db)
 		return map[string]any{"features": read}, errors.Join(writeErr, err)
 	},
+	"sagas": func(ctx context.Context, uri string, db *mongo.Database) (map[string]any, error) {
+		if err := stored.WriteSagas(ctx, uri, db); err != nil {
+			return nil, err // ReadSagas could wait forever for a reply
+		}
+		read, err := stored.ReadSagas(ctx, db)
+		return map[string]any{"sagas": read}, err
+	},
 }
 
 // recordSuites dumps the database of each suite, and records the command and the monitor on restored copies.

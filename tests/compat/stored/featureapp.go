@@ -29,18 +29,10 @@ type FeatureApp struct {
 
 // OpenFeatures returns the application of a features database, without its schedules.
 func OpenFeatures(db *mongo.Database, clock mongostore.Clock, opts wf.Options) (*FeatureApp, error) {
-	opts.Backoff = time.Hour
-	opts.Configure = func(o *flow.Options) {
-		if o.Queue == "" {
-			o.Limits = map[string]flow.Limit{
-				TenantsLimit: {Total: flow.Quota{Concurrency: 10}, PerKey: flow.Quota{Concurrency: 1}},
-				APILimit:     {Total: flow.Quota{Concurrency: 5}},
-			}
-		}
-	}
-	cfg := Config(db.Name(), "", clock)
-	cfg.OpTimeout = 2 * time.Minute // for a busy server
-	app, err := wf.New(db.Client(), cfg, opts)
+	app, err := openWithLimits(db, clock, opts, map[string]flow.Limit{
+		TenantsLimit: {Total: flow.Quota{Concurrency: 10}, PerKey: flow.Quota{Concurrency: 1}},
+		APILimit:     {Total: flow.Quota{Concurrency: 5}},
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -51,6 +43,19 @@ func OpenFeatures(db *mongo.Database, clock mongostore.Clock, opts wf.Options) (
 		a.workflows[name] = flow.Register(app.Engines[""], name, fn)
 	}
 	return a, nil
+}
+
+// openWithLimits returns an application whose first queue has the limits.
+func openWithLimits(db *mongo.Database, clock mongostore.Clock, opts wf.Options, limits map[string]flow.Limit) (*wf.App, error) {
+	opts.Backoff = time.Hour
+	opts.Configure = func(o *flow.Options) {
+		if o.Queue == "" {
+			o.Limits = limits
+		}
+	}
+	cfg := Config(db.Name(), "", clock)
+	cfg.OpTimeout = 2 * time.Minute // for a busy server
+	return wf.New(db.Client(), cfg, opts)
 }
 
 // AddSchedules adds "report", for 05:30 UTC from Monday to Friday, and "cleanup", for midnight on Sunday.

@@ -101,11 +101,8 @@ func (a *FeatureApp) ReadAll(ctx context.Context) (*Features, error) {
 		return nil, err
 	}
 	read := &Features{
-		Runs: runs, Stats: QueueStats{s.Pending, s.Due, s.Leased, s.Retrying, s.Failing, s.Blocked, s.StoppedSchedules, s.OldestFailure},
-	}
-	for _, l := range limits {
-		total, perKey := copyQuota(l.Limit.Total), copyQuota(l.Limit.PerKey)
-		read.Limits = append(read.Limits, Limit{l.Name, total, perKey, l.Holders, l.Starts, l.Waiting, l.WaitingSince})
+		Runs: runs, Limits: copyLimits(limits),
+		Stats: QueueStats{s.Pending, s.Due, s.Leased, s.Retrying, s.Failing, s.Blocked, s.StoppedSchedules, s.OldestFailure},
 	}
 	for f, err := range engine.Failing(ctx) {
 		if err != nil {
@@ -178,6 +175,14 @@ func copyItem(item flow.Item) Item {
 func copyAttempts(attempts []flow.Attempt) (copied []Attempt) {
 	for _, a := range attempts {
 		copied = append(copied, Attempt{a.Name, a.Error, a.Number, a.At})
+	}
+	return copied
+}
+
+func copyLimits(limits []flow.LimitStats) (copied []Limit) {
+	for _, l := range limits {
+		total, perKey := copyQuota(l.Limit.Total), copyQuota(l.Limit.PerKey)
+		copied = append(copied, Limit{l.Name, total, perKey, l.Holders, l.Starts, l.Waiting, l.WaitingSince})
 	}
 	return copied
 }

@@ -62,6 +62,7 @@ var featureRequests = []string{
 	"POST /?queue=- do=override+quota&entry=tenants&concurrency=0&confirmed=yes",
 	"POST /?queue=- do=remove+override&entry=api&confirmed=yes", "POST /?queue=- do=remove+override&entry=tenants&confirmed=yes",
 	"POST /?queue=- do=resume+runs&entry=streaming&entry=holds", "POST /?queue=- do=retry+run&entry=delayed",
+	"POST /?queue=- do=rewind+run&entry=failed&call=step+ship", "POST /?queue=- do=resolve+step&entry=streaming&call=step+answer",
 
 	"GET /?queue=-&page=executions&preview=nonsense", "POST " + cancelRaces + " do=cancel+previewed+runs&entry=nonsense",
 	"GET " + cancelAll, "POST " + cancelAll + " do=cancel+previewed+runs&" + previewedRuns,
@@ -71,7 +72,7 @@ var featureRequests = []string{
 	"GET /?queue=-&page=executions&status=RUNNING", "GET /?queue=mail&page=executions&status=RUNNING",
 }
 
-// featuresMonitor is like Monitor for both queues of the features database, with every action allowed.
+// featuresMonitor is like Monitor for both queues of the features database, with every action allowed except repairs.
 func featuresMonitor(ctx context.Context, db *mongo.Database) ([]string, error) {
 	app, err := stored.OpenFeatures(db, mongostoretest.NewClock(stored.Now), workflows.Options{})
 	if err != nil {

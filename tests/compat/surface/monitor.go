@@ -49,12 +49,16 @@ var (
 		`^GET .*page=(executions|stuck|dead|outbox|failing|deliveries|running|paused|finished|schedules|limits)`)
 	rowLink        = regexp.MustCompile(`href="\?(?:id=([^&"]*)|(handler=[^"]*)&amp;page=deliveries")`)
 	previewedEntry = regexp.MustCompile(`<input type="hidden" name="entry" value="([^"]*)">`)
+	tokenField     = regexp.MustCompile(`<input type="hidden" name="token" value="([^"]*)">`)
 	// outcomeCounts matches a summary with one number for each possible outcome. It is not recorded, so that a release may add one.
 	outcomeCounts = regexp.MustCompile(`done=runs(\+\d+)+`)
 )
 
 // previewedRuns stands in a form for the entries of the previous response, which contain random IDs.
 const previewedRuns = "$PREVIEWED"
+
+// previewedToken stands in a form for the token of the previous response.
+const previewedToken = "$TOKEN"
 
 // Monitor sends requests to a monitor of db, and returns the status code, content type, redirect
 // and linked rows of each response.
@@ -72,6 +76,9 @@ func sendRequests(ctx context.Context, handler http.Handler, lines []string) (fa
 	for _, line := range lines {
 		parts := append(strings.Fields(line), "")
 		form := strings.Replace(parts[2], previewedRuns, encodeEntries(page), 1)
+		if match := tokenField.FindStringSubmatch(page); match != nil {
+			form = strings.Replace(form, previewedToken, url.QueryEscape(html.UnescapeString(match[1])), 1)
+		}
 		request := httptest.NewRequestWithContext(ctx, parts[0], parts[1], strings.NewReader(form))
 		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		response := httptest.NewRecorder()

@@ -20,4 +20,5 @@ var Suites = []Suite{
 	{"controls", "controls-command.txt", "controls-monitor.txt", commandWith(controlsCommandLines), controlsMonitor},
 	{"flow", "flow-command.txt", "flow-monitor.txt", commandWith(flowCommandLines), flowMonitor},
 	{"features", "features-command.txt", "features-monitor.txt", commandWith(FeatureCommandLines), featuresMonitor},
+	{"sagas", "sagas-command.txt", "sagas-monitor.txt", commandWith(SagaCommandLines), sagasMonitor},
 }
