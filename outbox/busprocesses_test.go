@@ -6,11 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
-	"os/signal"
 	"strconv"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -52,10 +48,8 @@ type busRun struct {
 	Start    int64  `bson:"start"` // Unix nanoseconds, in real time
 }
 
-// runBusProcess is the main function of a child process. It runs a bus until SIGTERM.
-func runBusProcess() error {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
+// runBusProcess is the main function of a child process. It runs a bus until ctx is done.
+func runBusProcess(ctx context.Context) error {
 	skew, err := time.ParseDuration(os.Getenv(envBusSkew))
 	if err != nil {
 		return err
@@ -110,32 +104,6 @@ func subscribeBoth(bus *outbox.Bus, db *mongo.Database) error {
 	return errors.Join(outbox.Subscribe(bus, "plain", plain, opts), outbox.Subscribe(bus, "effect", effect, transactional))
 }
 
-// busFleet manages the child processes that run buses.
-type busFleet struct {
-	t             *testing.T
-	uri, database string
-	start         time.Time
-	rnd           *rand.Rand
-	slots         [busProcesses]*exec.Cmd
-}
-
-func (f *busFleet) spawn(slot int) {
-	skew := time.Duration(f.rnd.Int64N(int64(busLease/4))) - busLease/8 // two clocks differ by at most a quarter of the lease
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), envBusURI+"="+f.uri, envBusDatabase+"="+f.database,
-		envBusSkew+"="+skew.String(), envBusStart+"="+strconv.FormatInt(f.start.UnixNano(), 10))
-	cmd.Stderr = os.Stderr
-	require.NoError(f.t, cmd.Start())
-	f.slots[slot] = cmd
-}
-
-func (f *busFleet) stop(slot int, sig syscall.Signal) {
-	if cmd := f.slots[slot]; cmd != nil {
-		_ = cmd.Process.Signal(sig)
-		_ = cmd.Wait()
-	}
-}
-
 // TestBusProcessesThatAreKilled repeatedly kills 4 bus processes with skewed clocks while the test publishes
 // events. MONGOSTORE_TEST_EXECUTIONS sets the number of keys. MONGOSTORE_TEST_SEED reproduces the kills and
 // clock skews of a run.
@@ -145,48 +113,28 @@ func TestBusProcessesThatAreKilled(t *testing.T) {
 	// Limit how long the open transactions of a killed process hold their locks.
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true, Args: []string{"--setParameter", "transactionLifetimeLimitSeconds=2"}})
 	keys := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", 16)
-	kills := max(8, keys/10)
-	seed := mongotest.Seed(t)
-	client := cluster.Client()
-	f := &busFleet{t: t, uri: cluster.URI(), database: "killed", start: time.Now(), rnd: rand.New(rand.NewPCG(seed, 0))}
-	db := client.Database(f.database)
-	store, err := outbox.New(client, outbox.Config{Database: db.Name(), Clock: fastClock{start: f.start}})
+	client, start := cluster.Client(), time.Now()
+	db := client.Database("killed")
+	store, err := outbox.New(client, outbox.Config{Database: db.Name(), Clock: fastClock{start: start}})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	for _, name := range []string{"runs", "effects"} {
 		require.NoError(t, db.CreateCollection(t.Context(), name))
 	}
-	end := sync.OnceFunc(func() {
-		for slot := range f.slots {
-			f.stop(slot, syscall.SIGTERM)
-		}
-	})
-	t.Cleanup(end)
-	for slot := range busProcesses {
-		f.spawn(slot)
-	}
 	published := make(chan error, 1)
 	go func() { published <- publishAll(t.Context(), store, keys) }()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	killed := 0
-	for {
+	kills, _ := mongotest.KillPlan{
+		Workers: busProcesses, MaxKills: max(8, keys/10), MinPause: 50 * time.Millisecond, MaxPause: 250 * time.Millisecond,
+		MaxSkew: busLease / 4, Env: func(skew time.Duration) []string {
+			return []string{envBusURI + "=" + cluster.URI(), envBusDatabase + "=" + db.Name(),
+				envBusSkew + "=" + skew.String(), envBusStart + "=" + strconv.FormatInt(start.UnixNano(), 10)}
+		},
+	}.Run(t, func(ctx context.Context) (bool, error) {
 		st, err := store.Stats(ctx)
-		require.NoError(t, err)
-		if st.Completed == int64(2*keys*eventsPerKey) {
-			break
-		}
-		<-time.After(time.Duration(50+f.rnd.IntN(200)) * time.Millisecond)
-		if killed < kills {
-			slot := f.rnd.IntN(busProcesses)
-			f.stop(slot, syscall.SIGKILL)
-			f.spawn(slot)
-			killed++
-		}
-	}
+		return st.Completed == int64(2*keys*eventsPerKey), err
+	})
 	require.NoError(t, mongotest.Receive(t, published))
-	end()
-	mongotest.ReportProcessKills(t, killed, 2*keys*eventsPerKey)
+	mongotest.ReportProcessKills(t, kills, 2*keys*eventsPerKey)
 	checkRuns(t, db, keys)
 }
 

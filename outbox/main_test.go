@@ -1,7 +1,6 @@
 package outbox_test
 
 import (
-	"fmt"
 	"os"
 	"testing"
 
@@ -10,10 +9,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(envBusURI) != "" {
-		if err := runBusProcess(); err != nil {
-			fmt.Fprintln(os.Stderr, "bus process:", err)
-			os.Exit(1)
-		}
+		mongotest.RunAsChild(runBusProcess)
 		return
 	}
 	if err := leaveOutReplicaSetTests(); err != nil {

@@ -1,5 +1,3 @@
-//go:build unix
-
 package faults_test
 
 import (
@@ -12,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -196,9 +193,9 @@ func (s *flowScenario) killWorker(p *flowProcess, _ callID) {
 
 // pauseWorker lasts until another worker has taken the lease and completed the held step.
 func (s *flowScenario) pauseWorker(p *flowProcess, held callID) {
-	s.fleet.signal(p, syscall.SIGSTOP)
+	p.Pause()
 	mongotest.TryReceive(s.t, s.journal.firstReturn(held).opened, "another worker to take over "+held.run)
-	s.fleet.signal(p, syscall.SIGCONT)
+	p.Resume()
 	p.release(held.run)
 	s.record.Pauses++
 }

@@ -1,20 +1,14 @@
-//go:build unix
-
 package faults_test
 
 import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
-	"os/exec"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // flowFleet is the worker processes of a test. Only the test's goroutine starts and signals them.
@@ -29,17 +23,14 @@ type flowFleet struct {
 }
 
 type flowProcess struct {
-	slot   int
-	cmd    *exec.Cmd
-	stdin  io.Writer
-	closed chan struct{} // closed when all its events have been read
+	mongotest.Child
+	slot int
 }
 
 func startFlowFleet(t *testing.T, uri string, journal *flowJournal, env ...string) *flowFleet {
 	t.Helper()
 	f := &flowFleet{t: t, journal: journal, held: make(chan *flowProcess, 1), calls: make(chan flowCall)}
-	f.env = append(append(os.Environ(), envFlowWorkerURI+"="+uri), env...)
-	t.Cleanup(f.killAll)
+	f.env = append([]string{envFlowWorkerURI + "=" + uri}, env...)
 	for slot := range f.processes {
 		f.start(slot)
 	}
@@ -47,21 +38,13 @@ func startFlowFleet(t *testing.T, uri string, journal *flowJournal, env ...strin
 }
 
 func (f *flowFleet) start(slot int) {
-	cmd := exec.Command(os.Args[0])
-	cmd.Env, cmd.Stderr = f.env, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a paused worker then gets SIGHUP if the test is killed
-	stdin, err := cmd.StdinPipe()
-	require.NoError(f.t, err)
-	stdout, err := cmd.StdoutPipe()
-	require.NoError(f.t, err)
-	require.NoError(f.t, cmd.Start())
-	f.processes[slot] = &flowProcess{slot: slot, cmd: cmd, stdin: stdin, closed: make(chan struct{})}
-	go f.readEvents(f.processes[slot], stdout)
-	go f.forwardCalls(f.processes[slot])
+	p := &flowProcess{slot: slot}
+	p.Start(f.t, func(stdout io.Reader) { f.readEvents(p, stdout) }, f.env...)
+	f.processes[slot] = p
+	go f.forwardCalls(p)
 }
 
 func (f *flowFleet) readEvents(p *flowProcess, stdout io.Reader) {
-	defer close(p.closed)
 	for events := json.NewDecoder(stdout); events.More(); {
 		var e flowEvent
 		if err := events.Decode(&e); err != nil {
@@ -80,21 +63,14 @@ func (f *flowFleet) readEvents(p *flowProcess, stdout io.Reader) {
 
 // release lets the held attempts of a run continue.
 func (p *flowProcess) release(run string) {
-	fmt.Fprintln(p.stdin, run) // fails only if the process has been killed
-}
-
-func (f *flowFleet) signal(p *flowProcess, sig syscall.Signal) {
-	require.NoError(f.t, p.cmd.Process.Signal(sig))
+	fmt.Fprintln(p.Stdin, run) // fails only if the process has been killed
 }
 
 func (f *flowFleet) kill(p *flowProcess) {
 	killedAt := time.Now()
-	_ = p.cmd.Process.Kill() // the exit status is checked below
-	<-p.closed
-	f.journal.endAttemptsOf(p.cmd.Process.Pid, killedAt)
-	_ = p.cmd.Wait()
+	p.Kill()
+	f.journal.endAttemptsOf(p.PID, killedAt)
 	f.processes[p.slot] = nil
-	assert.Equal(f.t, "signal: killed", p.cmd.ProcessState.String(), "a worker ended by itself")
 }
 
 func (f *flowFleet) killAll() {

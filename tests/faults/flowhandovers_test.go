@@ -1,5 +1,3 @@
-//go:build unix
-
 package faults_test
 
 import (
@@ -28,8 +26,8 @@ func (f *flowFleet) forwardCalls(p *flowProcess) {
 	for {
 		select {
 		case call := <-f.calls:
-			_ = json.NewEncoder(p.stdin).Encode(call) // fails only if the process has been killed
-		case <-p.closed:
+			_ = json.NewEncoder(p.Stdin).Encode(call) // fails only if the process has been killed
+		case <-p.Exited:
 			return
 		}
 	}

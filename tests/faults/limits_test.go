@@ -1,5 +1,3 @@
-//go:build unix
-
 package faults_test
 
 import (
@@ -330,7 +328,7 @@ func (s *limitsScenario) killWorker(run string) {
 	isSpared := func(a timedAttempt) bool { return a.Ended != 0 || run != "" && a.Run != run }
 	if open := slices.DeleteFunc(s.journal.timedAttempts(), isSpared); len(open) > 0 {
 		pid := open[s.rnd.IntN(len(open))].Process
-		victim = s.fleet.processes[slices.IndexFunc(s.fleet.processes[:], func(p *flowProcess) bool { return p.cmd.Process.Pid == pid })]
+		victim = s.fleet.processes[slices.IndexFunc(s.fleet.processes[:], func(p *flowProcess) bool { return p.PID == pid })]
 	}
 	s.fleet.kill(victim)
 	s.fleet.start(victim.slot)

@@ -1,5 +1,3 @@
-//go:build unix
-
 package faults_test
 
 import (
@@ -7,7 +5,6 @@ import (
 	"encoding/json"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -94,7 +91,7 @@ func (s *requestsScenario) callerOf(call askCall) *flowProcess {
 }
 
 func (s *requestsScenario) send(p *flowProcess, command requestsCommand) {
-	require.NoError(s.t, json.NewEncoder(p.stdin).Encode(command))
+	require.NoError(s.t, json.NewEncoder(p.Stdin).Encode(command))
 }
 
 func (s *requestsScenario) ask(call askCall) {
@@ -136,14 +133,14 @@ func (s *requestsScenario) killAndRestart(p *flowProcess) {
 
 // pause lasts until another process has answered the held request.
 func (s *requestsScenario) pause(p *flowProcess, key int) {
-	s.fleet.signal(p, syscall.SIGSTOP)
+	p.Pause()
 	s.advanceClocks()
 	call := askCall{key, 0}
 	if s.callerOf(call) == p {
 		call.Copy++
 	}
 	s.await(call)
-	s.fleet.signal(p, syscall.SIGCONT)
+	p.Resume()
 	p.release(strconv.Itoa(key))
 	s.pauses++
 }

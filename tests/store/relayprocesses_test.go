@@ -3,14 +3,8 @@ package store_test
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math/rand/v2"
 	"os"
-	"os/exec"
-	"os/signal"
 	"slices"
-	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -67,16 +61,11 @@ func TestMain(m *testing.M) {
 		mongotest.Main(m)
 		return
 	}
-	if err := relayProcess(); err != nil {
-		fmt.Fprintln(os.Stderr, "relay process:", err)
-		os.Exit(1)
-	}
+	mongotest.RunAsChild(relayProcess)
 }
 
 // relayProcess is the main function of a child process. It runs a relay whose handler calls deliver.
-func relayProcess() error {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
+func relayProcess(ctx context.Context) error {
 	skew, err := time.ParseDuration(os.Getenv(envRelaySkew))
 	if err != nil {
 		return err
@@ -136,28 +125,8 @@ func applyOnce(ctx context.Context, store *mongostore.Store, e mongostore.Outbox
 	return err
 }
 
-// relayFleet manages the relay processes of a test.
-type relayFleet struct {
-	uri, database string
-	rnd           *rand.Rand
-	slots         [relayProcesses]*exec.Cmd
-	exitedAt      map[int]int64 // exit time in Unix nanoseconds, by PID
-}
-
-func (f *relayFleet) start(slot int) error {
-	skew := time.Duration(f.rnd.Int64N(int64(relayLease/4))) - relayLease/8 // any two clocks differ by at most a quarter of the lease
-	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), envRelayURI+"="+f.uri, envRelayDatabase+"="+f.database, envRelaySkew+"="+skew.String())
-	cmd.Stderr = os.Stderr
-	f.slots[slot] = cmd
-	return cmd.Start()
-}
-
-func (f *relayFleet) kill(slot int, sig syscall.Signal) {
-	cmd := f.slots[slot]
-	_ = cmd.Process.Signal(sig)
-	_ = cmd.Wait()
-	f.exitedAt[cmd.Process.Pid] = time.Now().UnixNano()
+func (b *bundle) relayProcessEnv(skew time.Duration) []string {
+	return []string{envRelayURI + "=" + b.server.URI(), envRelayDatabase + "=" + b.database, envRelaySkew + "=" + skew.String()}
 }
 
 var relayProcessTests = tests{
@@ -167,45 +136,21 @@ var relayProcessTests = tests{
 	"LoseNothingWhenKilled": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "sends many commands")
 		executions := mongotest.EnvInt(t, "MONGOSTORE_TEST_EXECUTIONS", 80)
-		kills := max(8, executions/20)
 		store := b.newStore(t, func(c *mongostore.Config) { c.Clock, c.SeqBlock = nil, 1000 })
 		for _, id := range numberedIDs("x-", executions) {
 			o := &ledger{Header: mongostore.Header{ID: id, Status: "RUNNING"}}
 			_, err := store.Commit(t.Context(), o, mongostore.Changes{Emits: make([]mongostore.Emit, entriesPerExecution)})
 			require.NoError(t, err)
 		}
-		f := &relayFleet{uri: b.server.URI(), database: b.database, rnd: rand.New(rand.NewPCG(mongotest.Seed(t), 0)), exitedAt: map[int]int64{}}
-		end := sync.OnceFunc(func() {
-			for slot := range f.slots {
-				if f.slots[slot] != nil {
-					f.kill(slot, syscall.SIGTERM)
-				}
-			}
-		})
-		t.Cleanup(end)
-		for slot := range relayProcesses {
-			require.NoError(t, f.start(slot))
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-		defer cancel()
-		killed := 0
-		for {
+		kills, exitedAt := mongotest.KillPlan{
+			Workers: relayProcesses, MaxKills: max(8, executions/20), MinPause: 100 * time.Millisecond, MaxPause: 400 * time.Millisecond,
+			MaxSkew: relayLease / 4, Env: b.relayProcessEnv,
+		}.Run(t, func(ctx context.Context) (bool, error) {
 			st, err := store.Stats(ctx)
-			require.NoError(t, err)
-			if st.Pending == 0 {
-				break
-			}
-			<-time.After(time.Duration(100+f.rnd.IntN(300)) * time.Millisecond)
-			if killed < kills {
-				slot := f.rnd.IntN(relayProcesses)
-				f.kill(slot, syscall.SIGKILL)
-				require.NoError(t, f.start(slot))
-				killed++
-			}
-		}
-		end()
-		mongotest.ReportProcessKills(t, killed, executions*entriesPerExecution)
-		b.checkDeliveries(t, f.exitedAt, executions)
+			return st.Pending == 0, err
+		})
+		mongotest.ReportProcessKills(t, kills, executions*entriesPerExecution)
+		b.checkDeliveries(t, exitedAt, executions)
 	},
 
 	// One event always crashes its process. The events claimed in the same batch must not be dead-lettered.
@@ -220,23 +165,19 @@ var relayProcessTests = tests{
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
 		for died := true; died; {
-			cmd := exec.CommandContext(ctx, os.Args[0])
-			cmd.Env = append(os.Environ(), envRelayURI+"="+b.server.URI(), envRelayDatabase+"="+b.database, envRelaySkew+"=0s", envRelayPoison+"=x-000")
-			cmd.Stderr = os.Stderr
-			require.NoError(t, cmd.Start())
-			ended := make(chan bool)
-			go func() { _ = cmd.Wait(); close(ended) }() // the exit code is checked below
-			for running := true; running; {
+			var relay mongotest.Child
+			relay.Start(t, nil, append(b.relayProcessEnv(0), envRelayPoison+"=x-000")...)
+			for isDone := false; !isDone; {
 				select {
-				case <-ended:
-					running = false
+				case <-relay.Exited:
+					isDone = true
 				case <-time.After(50 * time.Millisecond):
-					if st, err := store.Stats(ctx); err == nil && st.Pending == 0 {
-						_ = cmd.Process.Signal(syscall.SIGTERM)
-					}
+					st, err := store.Stats(ctx)
+					require.NoError(t, err)
+					isDone = st.Pending == 0
 				}
 			}
-			died = cmd.ProcessState.ExitCode() == poisonExitCode
+			died = relay.Stop() == poisonExitCode
 		}
 		buried := []string{}
 		for _, l := range b.deadLetters(t, mongostore.DeadLetterOptions{}) {
