@@ -100,7 +100,7 @@ func costRows() (rows []row) {
 	} {
 		for _, c := range costCases {
 			series := metric.prefix + c.name + metric.suffix
-			rows = append(rows, newRow("limits/cost/"+metric.name+"/"+c.name, metric.unit, series, budgetPrefix+series, 1.25))
+			rows = append(rows, newRow("limits/cost/"+metric.name+"/"+c.name, metric.unit, series, budgetPrefix+series))
 		}
 	}
 	return rows

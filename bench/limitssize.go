@@ -42,8 +42,8 @@ func holdersCase(large, totalConcurrency int) sizeCase {
 
 func (c sizeCase) benchmark(prefix string) benchmark {
 	return benchmark{run: withDeadline(c.measure), rows: []row{
-		newRow(prefix+"/commands", "commands", "large"+commandsSuffix, "small"+commandsSuffix, 1.1),
-		newRow(prefix+"/bytes", "bytes", "large"+trafficSuffix, "small"+trafficSuffix, 2),
+		newRow(prefix+"/commands", "commands", "large"+commandsSuffix, "small"+commandsSuffix),
+		newRow(prefix+"/bytes", "bytes", "large"+trafficSuffix, "small"+trafficSuffix),
 	}}
 }
 

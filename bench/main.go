@@ -64,8 +64,8 @@ func runBenchmarks(ctx context.Context, prefix string) error {
 			return fmt.Errorf("%s: %w", b.rows[0].name, err)
 		}
 		for i, result := range results {
-			if row := b.rows[i]; row.deterministic && row.misses(result.Ratio) {
-				missed = append(missed, fmt.Errorf("%s missed its target", row.name))
+			if row := b.rows[i]; row.missesTarget(result.Ratio) {
+				missed = append(missed, fmt.Errorf("%s missed its target: the ratio %v exceeds %v", row.name, result.Ratio, row.maxRatio))
 			}
 		}
 		if !t.short {
@@ -111,7 +111,7 @@ func (b benchmark) measure(ctx context.Context, t *testbed) (results []result, e
 	}
 	for _, r := range b.rows {
 		measured := r.result(got, t.environment)
-		r.print(measured, !t.short || r.deterministic, time.Since(start))
+		measured.print(time.Since(start))
 		results = append(results, measured)
 	}
 	return results, nil

@@ -49,10 +49,10 @@ func TestRatioBeforeUsesBaselineOfSameRevision(t *testing.T) {
 	}
 }
 
-func TestTargetDirectionFollowsUnit(t *testing.T) {
-	require.True(t, row{unit: "commits/s", target: 1}.misses(0.9))
-	require.False(t, row{unit: "µs", target: 1}.misses(0.9))
-	require.False(t, row{unit: "µs"}.misses(2))
+func TestOnlyAHigherRatioMissesATarget(t *testing.T) {
+	require.True(t, row{maxRatio: 1.5}.missesTarget(1.6))
+	require.False(t, row{maxRatio: 1.5}.missesTarget(1.5))
+	require.False(t, row{}.missesTarget(2))
 }
 
 func TestMergeResultsKeepsOtherRows(t *testing.T) {

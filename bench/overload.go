@@ -70,7 +70,7 @@ func measureOverload(ctx context.Context, t *testbed, r row) (result, error) {
 	}
 	res := r.result(got, t.environment)
 	res.Overload, res.OverloadBefore = figures[""], figures[basePrefix]
-	r.print(res, !t.short, time.Since(start))
+	res.print(time.Since(start))
 	printOverload(res, !t.short)
 	return res, nil
 }

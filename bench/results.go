@@ -25,7 +25,6 @@ type result struct {
 	MinRatio    float64     `json:"ratio_min"`
 	MaxRatio    float64     `json:"ratio_max"`
 	RatioBefore float64     `json:"ratio_before,omitempty"` // Ratio of the base revision
-	Target      float64     `json:"bar,omitempty"`
 	Rounds      int         `json:"rounds"`
 	Environment environment `json:"environment"`
 
@@ -54,7 +53,7 @@ func (r row) result(got samples, env environment) result {
 	measured, baseline := got[r.measured], got[r.baseline]
 	all := ratios(measured, baseline)
 	res := result{
-		Name: r.name, Unit: r.unit, Target: r.target, Rounds: len(all), Environment: env,
+		Name: r.name, Unit: r.unit, Rounds: len(all), Environment: env,
 		Measured: roundSignificant(harness.Median(measured)), Baseline: roundSignificant(harness.Median(baseline)),
 		Ratio:    roundSignificant(harness.Median(all)),
 		MinRatio: roundSignificant(slices.Min(all)), MaxRatio: roundSignificant(slices.Max(all)),
@@ -78,19 +77,15 @@ func ratios(dividends, divisors []float64) (all []float64) {
 // roundSignificant rounds to four significant digits; further digits would be noise.
 func roundSignificant(v float64) float64 { return harness.Round(v, 4) }
 
-const lineFormat = "%-28s %10s %10s %-23s %-22s %6s  %-18s %s\n"
+const lineFormat = "%-28s %10s %10s %-23s %-22s %6s  %s\n"
 
 func printHeader() {
-	fmt.Printf(lineFormat, "row", "measured", "baseline", "unit", "ratio", "before", "target", "took")
+	fmt.Printf(lineFormat, "row", "measured", "baseline", "unit", "ratio", "before", "took")
 }
 
-func (r row) print(res result, showTarget bool, took time.Duration) {
-	target := ""
-	if showTarget {
-		target = r.formatTarget(res.Ratio)
-	}
-	fmt.Printf(lineFormat, r.name, formatValue(res.Measured), formatValue(res.Baseline), r.unit,
-		res.formatRatio(), formatValue(res.RatioBefore), target, took.Round(100*time.Millisecond))
+func (r result) print(took time.Duration) {
+	fmt.Printf(lineFormat, r.Name, formatValue(r.Measured), formatValue(r.Baseline), r.Unit,
+		r.formatRatio(), formatValue(r.RatioBefore), took.Round(100*time.Millisecond))
 }
 
 // formatValue returns "" for a missing value.
@@ -106,20 +101,6 @@ func (r result) formatRatio() string {
 		return fmt.Sprintf("%.2f", r.Ratio)
 	}
 	return fmt.Sprintf("%.2f (%.2f to %.2f)", r.Ratio, r.MinRatio, r.MaxRatio)
-}
-
-func (r row) formatTarget(ratio float64) string {
-	if r.target == 0 {
-		return ""
-	}
-	text := fmt.Sprint("≤ ", r.target)
-	if r.higherIsBetter() {
-		text = fmt.Sprint("≥ ", r.target)
-	}
-	if r.misses(ratio) {
-		text += " **missed**"
-	}
-	return text
 }
 
 // mergeResults replaces rows of the file by name, so that a partial run keeps the other rows.

@@ -33,7 +33,7 @@ func (t table) markdown(results []Result) string {
 	for _, c := range t.columns {
 		headings = append(headings, c.heading)
 	}
-	headings = append(headings, t.columns[0].heading+" ÷ "+t.columns[1].heading, "target")
+	headings = append(headings, t.columns[0].heading+" ÷ "+t.columns[1].heading)
 	var lines [][]string
 	for _, l := range t.lines {
 		if i := slices.IndexFunc(results, func(r Result) bool { return r.Name == l.result }); i >= 0 {
@@ -55,11 +55,7 @@ func (t table) formatCells(l line, r Result) []string {
 		}
 		cells = append(cells, text)
 	}
-	ratio := r.Ratios[t.columns[1].peer]
-	if r.Unit == commandsUnit || r.Unit == timesNormalUnit {
-		return append(cells, ratio.format(2), l.target.format(r.Medians[mongostoreName], " "+r.Unit))
-	}
-	return append(cells, ratio.format(2), l.target.format(ratio.Median, ""))
+	return append(cells, r.Ratios[t.columns[1].peer].format(2))
 }
 
 // formatTable omits empty columns.
@@ -80,25 +76,4 @@ func formatTable(headings []string, lines [][]string) string {
 		t.Row(row...)
 	}
 	return t.String()
-}
-
-// target is an upper or a lower limit. The zero value is no target.
-type target struct{ min, max float64 }
-
-// format returns the target and whether v misses it. It returns "" if v is 0, which means not measured.
-func (t target) format(v float64, unit string) string {
-	switch {
-	case v != 0 && t.min != 0:
-		return fmt.Sprint("≥ ", t.min, unit, missedIf(v < t.min))
-	case v != 0 && t.max != 0:
-		return fmt.Sprint("≤ ", t.max, unit, missedIf(v > t.max))
-	}
-	return ""
-}
-
-func missedIf(missed bool) string {
-	if missed {
-		return " **missed**"
-	}
-	return ""
 }

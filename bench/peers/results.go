@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/bench/internal/pages"
 )
 
-// Results is the content of results.json. Each make target measures and replaces its own sections.
+// Results is the content of results.json. Each suite measures and replaces its own sections.
 type Results struct {
 	NoopResults
 	Limited NoopResults `json:"limited,omitzero"` // the rows with limitedPrefix, which can be measured alone
@@ -87,8 +87,6 @@ type metric struct {
 	value      func(sample) float64
 }
 
-const commandsUnit = "commands"
-
 func (r rowSpec) metrics() []metric {
 	if r.isLatency {
 		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
@@ -98,8 +96,8 @@ func (r rowSpec) metrics() []metric {
 		{"/cpu", "µs of CPU", func(s sample) float64 { return s.CPU }},
 		{"/cpu/client", "µs of CPU", func(s sample) float64 { return s.ClientCPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
-		{"/commands", commandsUnit, func(s sample) float64 { return s.Commands }},
-		{"/commands/nopolls", commandsUnit, func(s sample) float64 { return s.CommandsWithoutPolls }},
+		{"/commands", "commands", func(s sample) float64 { return s.Commands }},
+		{"/commands/nopolls", "commands", func(s sample) float64 { return s.CommandsWithoutPolls }},
 	}, sustainedMetrics...)
 }
 

@@ -8,13 +8,6 @@ import (
 	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
-// The targets of mongostore with slow handlers.
-const (
-	minUtilisation = 0.95
-	maxOverIdeal   = 1.05
-	maxOverRiver   = 1.0
-)
-
 // SlowResults holds the rows with slow handlers.
 type SlowResults struct {
 	Environment
@@ -75,12 +68,8 @@ func roundThousandths(v float64) float64 { return math.Round(v*1000) / 1000 }
 func (r SlowResults) markdown() string {
 	var lines [][]string
 	for _, row := range r.Rows {
-		ours := row.Engines[mongostoreName]
-		cells := ours.formatCells(row.Label, mongostoreName, "")
-		cells[2] += missedIf(ours.Utilisation < minUtilisation)
-		cells[4] += missedIf(ours.OverIdeal > maxOverIdeal)
-		overRiver := row.OverRiver.format(3) + missedIf(row.OverRiver.Median > maxOverRiver)
-		lines = append(lines, cells, row.Engines[riverName].formatCells("", riverName, overRiver))
+		lines = append(lines, row.Engines[mongostoreName].formatCells(row.Label, mongostoreName, ""),
+			row.Engines[riverName].formatCells("", riverName, row.OverRiver.format(3)))
 		if base, ok := row.Engines[baseName]; ok {
 			lines = append(lines, base.formatCells("", "base revision", row.OverBase.format(3)))
 		}

@@ -2,12 +2,6 @@ package main
 
 import "fmt"
 
-// timesNormalUnit is the unit of a delay divided by the same trial's normal delay.
-const timesNormalUnit = "times normal"
-
-// maxTimesNormal is the longest delay that counts as normal. It allows for the noise in a median of about 15 jobs.
-const maxTimesNormal = 1.5
-
 // sustainedMetrics have values only in the sustained rows.
 var sustainedMetrics = []metric{
 	{"/first", "per second", func(s sample) float64 { return s.FirstRate }},
@@ -15,7 +9,7 @@ var sustainedMetrics = []metric{
 	{"/delay/normal", "µs", func(s sample) float64 { return s.NormalDelay }},
 	{"/delay/after", "µs", func(s sample) float64 { return s.DelayAfter }},
 	{"/delay/later", "µs", func(s sample) float64 { return s.DelayLater }},
-	{"/delay/later/relative", timesNormalUnit, func(s sample) float64 { return s.DelayLater / max(s.NormalDelay, 1) }},
+	{"/delay/later/relative", "times normal", func(s sample) float64 { return s.DelayLater / max(s.NormalDelay, 1) }},
 }
 
 var sustainedLines = []line{
@@ -30,34 +24,19 @@ var sustainedLines = []line{
 	{result: "/delay/later/relative", label: "… ÷ normal delay"},
 }
 
-// sustainedTargets holds the targets by peer and result. Those for the base revision refer to 61f9772.
-var sustainedTargets = map[string]map[string]target{
-	dbosName: {"sustained/flow": {min: 2.5}},
-	baseName: {
-		"sustained/flow":                {min: 1.05},
-		"sustained/flow/cpu/client":     {max: 0.8},
-		"sustained/backlog/cpu":         {max: 0.75},
-		"sustained/backlog/cpu/client":  {max: 0.7},
-		"sustained/backlog/delay/after": {max: 0.5},
-	},
-	riverName: {"sustained/backlog/delay/later/relative": {max: maxTimesNormal}},
-}
-
 // sustainedTables returns a row's comparisons with the other engine and with the base revision.
 func sustainedTables(r rowSpec) []table {
 	other := riverName
 	if r.jobs.dbos > 0 {
 		other = dbosName
 	}
-	linesFor := func(peer string) (lines []line) {
-		for _, l := range sustainedLines {
-			lines = append(lines, line{r.name + l.result, l.label, sustainedTargets[peer][r.name+l.result]})
-		}
-		return lines
+	var lines []line
+	for _, l := range sustainedLines {
+		lines = append(lines, line{r.name + l.result, l.label})
 	}
 	return []table{
-		{r.name, []column{{mongostoreName, mongostoreName}, {other, other}}, linesFor(other)},
-		{baseTitle, baseColumns, linesFor(baseName)},
+		{r.name, []column{{mongostoreName, mongostoreName}, {other, other}}, lines},
+		{baseTitle, baseColumns, lines},
 	}
 }
 

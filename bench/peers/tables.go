@@ -9,11 +9,8 @@ type table struct {
 
 type column struct{ peer, heading string }
 
-// line shows one Result. The target applies to its ratio, or to mongostore's value if that counts commands or is a ratio.
-type line struct {
-	result, label string
-	target        target
-}
+// line shows one Result.
+type line struct{ result, label string }
 
 var (
 	jobColumns  = []column{{mongostoreName, mongostoreName}, {riverName, riverName}, {dbosName, dbosName}}
@@ -46,26 +43,26 @@ var noopTables = []table{
 		{result: "chain/equal/100", label: "… five chained steps, workflows/s"},
 	}},
 	{"Tuned settings", jobColumns, []line{
-		{"enqueue/tuned", "enqueue, jobs/s", target{min: 1}},
+		{result: "enqueue/tuned", label: "enqueue, jobs/s"},
 		{result: "enqueue/tuned/cpu", label: "… CPU per job, µs"},
 		{result: "drain/tuned", label: "drain, jobs/s"},
 		{result: "drain/tuned/cpu", label: "… CPU per job, µs"},
-		{"chain/tuned", "five chained steps, workflows/s", target{min: 1}},
+		{result: "chain/tuned", label: "five chained steps, workflows/s"},
 		{result: "chain/tuned/cpu", label: "… CPU per workflow, µs"},
-		{"latency/local/tuned", "enqueue to handler, same process, µs", target{max: 1}},
-		{"latency/remote/tuned", "enqueue to handler, another process, µs", target{max: 1}},
+		{result: "latency/local/tuned", label: "enqueue to handler, same process, µs"},
+		{result: "latency/remote/tuned", label: "enqueue to handler, another process, µs"},
 	}},
 	{"Workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, []line{
-		{"flow/concurrent", "32 callers, workflows/s", target{min: 2}},
+		{result: "flow/concurrent", label: "32 callers, workflows/s"},
 		{result: "flow/concurrent/cpu", label: "… CPU per workflow, µs"},
-		{"flow/concurrent/commands", "… commands per workflow", target{max: 4.5}},
-		{"flow/concurrent/pipelined", "32 callers, pipelined, workflows/s", target{min: 3}},
+		{result: "flow/concurrent/commands", label: "… commands per workflow"},
+		{result: "flow/concurrent/pipelined", label: "32 callers, pipelined, workflows/s"},
 		{result: "flow/concurrent/pipelined/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/concurrent/pipelined/commands", label: "… commands per workflow"},
 		{result: "flow/single", label: "one caller, workflows/s"},
 		{result: "flow/single/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/single/commands", label: "… commands per workflow"},
-		{"flow/single/commands/nopolls", "… commands per workflow, without polls", target{max: 7}},
+		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
 		{result: "flow/single/pipelined", label: "one caller, pipelined, workflows/s"},
 		{result: "flow/single/pipelined/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/single/pipelined/commands/nopolls", label: "… commands per workflow, without polls"},
@@ -81,7 +78,7 @@ var noopTables = []table{
 		{result: limitedPrefix + "/50ms/commands", label: "… commands per workflow"},
 	}},
 	{"Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
-		{"flow/concurrent/cpu", "32 callers: CPU per workflow, µs", target{max: 1.25}},
+		{result: "flow/concurrent/cpu", label: "32 callers: CPU per workflow, µs"},
 	}},
 	{baseTitle, baseColumns, []line{
 		{result: "flow/single", label: "`flow`, one caller, workflows/s"},

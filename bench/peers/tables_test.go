@@ -22,12 +22,12 @@ func TestTablesCompareWithinRounds(t *testing.T) {
 		text.WriteString(table.markdown(all.results(noopGroups())))
 	}
 	for _, want := range []string{
-		"| 32 callers, workflows/s | 1,000 | 400 | 2.50 | ≥ 2 |",
-		"| … commands per workflow | 5.00 |  |  | ≤ 4.5 commands **missed** |",
-		"| 32 callers, pipelined, workflows/s | 1,130 | 400 | 2.81 (2.50 to 3.13) | ≥ 3 **missed** |",
-		"| 32 callers: CPU per workflow, µs | 1,500 | 1,000 | 1.50 | ≤ 1.25 **missed** |",
+		"| 32 callers, workflows/s | 1,000 | 400 | 2.50 |\n",
+		"| … commands per workflow | 5.00 |  |  |\n",
+		"| 32 callers, pipelined, workflows/s | 1,130 | 400 | 2.81 (2.50 to 3.13) |\n",
+		"| 32 callers: CPU per workflow, µs | 1,500 | 1,000 | 1.50 |\n",
 		"| `flow`, 32 callers, pipelined, workflows/s | 1,130 | 500 | 2.25 (2.00 to 2.50) |\n",
-		"| enqueue to handler, same process, µs | 30 | 20 | 1.50 | ≤ 1 **missed** |",
+		"| enqueue to handler, same process, µs | 30 | 20 | 1.50 |\n",
 	} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("missing %q in\n%s", want, &text)

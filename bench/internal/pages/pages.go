@@ -1,5 +1,5 @@
 // Package pages generates the tables of docs/performance.md and the README's figures from the results files of both
-// benchmark programs. It shows neither targets nor the base revision, which serve only maintainers.
+// benchmark programs. It omits the base revision, which serves only maintainers.
 package pages
 
 import (

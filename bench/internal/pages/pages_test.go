@@ -112,7 +112,7 @@ func TestEnvironmentNamesEachVersionOfTheShownRowsOnce(t *testing.T) {
 		formatEnvironment(r.used))
 }
 
-func TestOverloadShowsFailuresWithoutTargets(t *testing.T) {
+func TestOverloadShowsFailures(t *testing.T) {
 	t.Parallel()
 	backlog, recovery := 12.5, 6.0
 	text := formatOverload(&results{rows: map[string]row{
@@ -143,7 +143,7 @@ func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
 	t.Parallel()
 	assert.Equal(t, "Not measured.\n", formatLimits(&results{}))
 	root := t.TempDir()
-	write(t, root, ownResultsFile, `[{"name": "limits/slots", "unit": "%", "ours": 91.2, "floor": 100, "bar": 0.85},
+	write(t, root, ownResultsFile, `[{"name": "limits/slots", "unit": "%", "ours": 91.2, "floor": 100},
 		{"name": "limits/backlog/delay", "unit": "µs", "ours": 21500, "floor": 20100},
 		{"name": "limits/backlog/commands", "unit": "commands", "ours": 31, "floor": 30}]`)
 	write(t, root, peerResultsFile,
