@@ -6,8 +6,8 @@
 //	peers slow      measure the rows with slow handlers
 //	peers sustained measure minutes of full load, and a large backlog
 //
-// Each command also writes its section of results.json, and the tables of the docs. The make targets of the same
-// names build the program and run it.
+// Each command also writes its section of results.json, and the tables of the docs. `make bench/peers` builds the
+// program and runs it, with SUITE as the command.
 package main
 
 import (

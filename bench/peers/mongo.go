@@ -20,11 +20,11 @@ type mongoServer struct {
 	client *mongo.Client
 }
 
-// openReplicaSet connects to the server that the make target has started.
-func openReplicaSet(target string) (*mongoServer, error) {
+// openReplicaSet connects to the server that make has started.
+func openReplicaSet(makeArgs string) (*mongoServer, error) {
 	uri := os.Getenv(mongod.EnvRSURI)
 	if uri == "" {
-		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", mongod.EnvRSURI, target)
+		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", mongod.EnvRSURI, makeArgs)
 	}
 	return connectMongo(uri)
 }

@@ -83,7 +83,7 @@ func noopGroups() []rowGroup {
 	}
 }
 
-// memberGroups returns the rows of `make bench/peers/members`.
+// memberGroups returns the rows of `make bench/peers SUITE=members`.
 func memberGroups() []rowGroup {
 	both := jobCounts{mongostore: latencyJobs, base: latencyJobs}
 	return []rowGroup{

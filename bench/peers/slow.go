@@ -43,7 +43,7 @@ func runSlow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	mongo, err := openReplicaSet("bench/peers/slow")
+	mongo, err := openReplicaSet("bench/peers SUITE=slow")
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,7 @@ func (s sustainedPlan) shouldWriteResults() bool {
 	return s == fullSustainedPlan && !isExploratoryRun() && (os.Getenv("BENCH_WRITE") != "" || shouldWriteResults())
 }
 
-// groups returns the rows of `make bench/peers/sustained`. Their job counts only select the peers.
+// groups returns the rows of `make bench/peers SUITE=sustained`. Their job counts only select the peers.
 func (s sustainedPlan) groups() []rowGroup {
 	withRiver, withDBOS := jobCounts{mongostore: 1, base: 1, river: 1}, jobCounts{mongostore: 1, base: 1, dbos: 1}
 	return []rowGroup{{defaultSelector, nil, []rowSpec{
@@ -66,7 +66,7 @@ func runSustained(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	mongo, err := openReplicaSet("bench/peers/sustained")
+	mongo, err := openReplicaSet("bench/peers SUITE=sustained")
 	if err != nil {
 		return err
 	}

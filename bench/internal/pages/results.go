@@ -15,7 +15,7 @@ const (
 	river        = "river"
 	dbos         = "DBOS"
 	baseline     = "baseline"
-	threeMembers = "three members" // mongostore in `make bench/peers/members`
+	threeMembers = "three members" // mongostore in `make bench/peers SUITE=members`
 )
 
 // row is a row of either results file.
