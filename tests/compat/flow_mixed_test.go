@@ -16,13 +16,15 @@ import (
 func TestMixedVersionsFlow(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	for _, commit := range []string{thirdRelease, latestRelease} {
+	for _, commit := range releasesToMix(t, []string{thirdRelease}, fourthRelease, latestRelease) {
 		t.Run(commit, func(t *testing.T) {
 			t.Parallel()
 			program := b.program(t, commit, flowPeerPackage)
 			testFlowScenarios(t, program)
-			testFlowActions(t, commit, program)
 			testFlowRequests(t, commit, program)
+			if predatesActions(commit) {
+				testFlowActions(t, commit, program)
+			}
 			if commit == thirdRelease {
 				testFlowBesideThirdRelease(t, program)
 			} else {
@@ -31,6 +33,9 @@ func TestMixedVersionsFlow(t *testing.T) {
 		})
 	}
 }
+
+// predatesActions reports whether a release with package flow lacks actions, requests and cancellation reasons.
+func predatesActions(commit string) bool { return commit == thirdRelease || commit == fourthRelease }
 
 // testFlowScenarios starts the subtests that apply to every release.
 func testFlowScenarios(t *testing.T, program string) {

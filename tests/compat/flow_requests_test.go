@@ -14,8 +14,8 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// Releases 3 and 4 have no state, requests, Now or Cancellation. In these tests the release interprets a run's script, and the current
-// code has a newer function.
+// In these tests the release interprets a run's script, which uses no state, requests, Now or Cancellation, and the current code has a
+// newer function. Releases 3 and 4 lack those features altogether.
 
 var (
 	// answerGo has the checkpoint of awaitGo. It appends the payload to the state, and replies with the state.
@@ -38,11 +38,14 @@ func testFlowRequests(t *testing.T, commit, program string) {
 	cases := map[string]func(*requestFleet){
 		"Kept": testReleaseKeepsRequests, "Taken": testReleaseTakesRequest, "TakenAndFinished": testReleaseTakesRequestAndFinishes,
 		"TakenAndContinued": testReleaseTakesRequestAndContinues, "Now": testReleaseAcceptsNow, "NowAndCancel": testReleaseCancelsAfterNow,
-		"Reason": testReleaseKeepsReason, "CancelAfterEndedReason": testOldCancelAfterEndedReason,
-		"CancelReceivedByOld": func(f *requestFleet) { testOldCancel(f, "old") },
-		"CancelReceivedByNew": func(f *requestFleet) { testOldCancel(f, "new") },
+		"Reason": testReleaseKeepsReason,
 	}
-	if commit != thirdRelease {
+	if predatesActions(commit) {
+		cases["CancelAfterEndedReason"] = testOldCancelAfterEndedReason
+		cases["CancelReceivedByOld"] = func(f *requestFleet) { testOldCancel(f, "old") }
+		cases["CancelReceivedByNew"] = func(f *requestFleet) { testOldCancel(f, "new") }
+	}
+	if commit == fourthRelease { // release 3 has no reruns, and later releases clear the state
 		cases["Rerun"] = testOldRerunKeepsReplies
 	}
 	t.Run("Requests", func(t *testing.T) {

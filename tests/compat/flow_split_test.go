@@ -22,9 +22,8 @@ import (
 )
 
 const (
-	releaseWithoutSplitLimits = "61f9772"
-	splitGracePeriod          = 24 * time.Hour
-	fenceText                 = "this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit"
+	splitGracePeriod = 24 * time.Hour
+	fenceText        = "this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit"
 )
 
 // keyQuota has a period in which the starts outlast all grace periods.
@@ -34,7 +33,7 @@ var keyQuota = flow.Quota{Concurrency: 1, Rate: 2, Per: 200 * time.Hour}
 func TestMixedVersionsSplitLimit(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	program := b.program(t, releaseWithoutSplitLimits, limitsPeerPackage)
+	program := b.program(t, fourthRelease, limitsPeerPackage)
 	for name, phases := range map[string][]func(*splitFleet){
 		"Upgrade":   {testBothReleasesAdmit, testSplitKeepsUsage, testReleaseAdmitsNothing, testReleaseExecutesHolders, testSplitEnds},
 		"Downgrade": {testReleaseRepairsSplitLimit, testUpgradeAfterDowngrade},
@@ -74,7 +73,7 @@ func startSplitFleet(t *testing.T, program string) *splitFleet {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, app.Close(context.Background())) })
 	f := &splitFleet{t: t, current: app, engine: app.Engines[""], clock: clock}
-	f.documents = client.Database(database).Collection("flow__limits_executions")
+	f.documents = client.Database(database).Collection(limitsCollection)
 	f.set, err = limits.Open(f.engine.Store())
 	require.NoError(t, err)
 	f.set.SplitAtAnySize()

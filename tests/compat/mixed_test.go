@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,21 +21,39 @@ import (
 )
 
 // Commits of the releases that are run against the current code.
-const oldestRelease, secondRelease, thirdRelease, latestRelease = "374b649", "e20efd9", "7e1e28b", "61f9772"
+const oldestRelease, secondRelease, thirdRelease, fourthRelease, latestRelease = "374b649", "e20efd9", "7e1e28b", "61f9772", "2417f21"
 
-// TestMixedVersionsOldestRelease runs the oldest release and the current code on one database: first
+// releasesToMix returns the recent releases, and also the older ones if MONGOSTORE_TEST_RELEASES is "all". The older ones otherwise get
+// no subtests, because CI fails on a skipped test.
+func releasesToMix(t *testing.T, older []string, recent ...string) []string {
+	value := os.Getenv("MONGOSTORE_TEST_RELEASES")
+	if value == "" {
+		return recent
+	}
+	require.Equal(t, "all", value, "MONGOSTORE_TEST_RELEASES has no other value")
+	return slices.Concat(older, recent)
+}
+
+// TestMixedVersionsLatestRelease runs the latest release and the current code on one database: first
 // alternately, each delivering the other's entries, and then concurrently.
-func TestMixedVersionsOldestRelease(t *testing.T) { testMixedVersions(t, oldestRelease) }
-
-func TestMixedVersionsSecondRelease(t *testing.T) { testMixedVersions(t, secondRelease) }
-
-func TestMixedVersionsThirdRelease(t *testing.T) { testMixedVersions(t, thirdRelease) }
-
-func TestMixedVersionsLatestRelease(t *testing.T) { testMixedVersions(t, latestRelease) }
-
-func testMixedVersions(t *testing.T, commit string) {
+func TestMixedVersionsLatestRelease(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
+	testMixedVersions(t, b, latestRelease)
+}
+
+func TestMixedVersionsEarlierRelease(t *testing.T) {
+	b := useBuilds(t)
+	t.Parallel()
+	for _, commit := range releasesToMix(t, []string{oldestRelease, secondRelease, thirdRelease}, fourthRelease) {
+		t.Run(commit, func(t *testing.T) {
+			t.Parallel()
+			testMixedVersions(t, b, commit)
+		})
+	}
+}
+
+func testMixedVersions(t *testing.T, b *builds, commit string) {
 	programs := map[string]string{"old": b.program(t, commit, peerPackage), "new": b.program(t, workingTree, peerPackage)}
 
 	if commit != oldestRelease {
