@@ -26,6 +26,8 @@ import (
 //   - a mongod that micromamba, mamba or conda installs from conda-forge into the cache (about 100 MB)
 //   - MongoDB's official archive, downloaded into the cache, only if MONGOSTORE_TEST_SERVER=download
 //
+// On Windows, only the container is available, and Docker must run Linux containers.
+//
 // That server and its data are removed when the process exits, even if it is killed. If no source is
 // available, the test fails with a message that says what to install; it is never skipped.
 //

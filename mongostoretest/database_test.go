@@ -62,11 +62,15 @@ func TestDatabaseWithoutServerSaysWhatToInstall(t *testing.T) {
 	}
 	docker := filepath.Join(t.TempDir(), "docker")
 	require.NoError(t, os.WriteFile(docker, []byte("#!/bin/sh\necho 'daemon is not running' >&2\nexit 1\n"), 0o755))
-	for path, reason := range map[string]string{"": "no docker on PATH", filepath.Dir(docker): "docker version: daemon is not running"} {
+	reasons, advice := map[string]string{"": "no docker on PATH"}, "run Docker with Linux containers, .* and set "
+	if mongod.Supported { // Windows can run neither the script nor a local mongod
+		reasons[filepath.Dir(docker)], advice = "docker version: daemon is not running", "install .*mongod.* or set "
+	}
+	for path, reason := range reasons {
 		out, err := runInSubprocess(t, "PATH="+path, "HOME="+t.TempDir(), "XDG_CACHE_HOME=", mongod.EnvServer+"=")
 		require.Error(t, err)
 		require.Contains(t, out, "--- FAIL")
-		require.Regexp(t, "mongostoretest: no MongoDB server: install .*mongod.* or set "+mongostoretest.EnvURI+" .*"+reason, out)
+		require.Regexp(t, "mongostoretest: no MongoDB server: "+advice+mongostoretest.EnvURI+" .*"+reason, out)
 	}
 }
 

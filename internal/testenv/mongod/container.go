@@ -3,9 +3,11 @@ package mongod
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"time"
 )
 
@@ -55,7 +57,9 @@ func runContainer(ctx context.Context, launch Launcher, c Container, topology To
 	ctx, cancel := context.WithTimeout(ctx, pullTimeout)
 	defer cancel()
 	release, err := RunOnExit("docker", "rm", "--force", "--volumes", c.Name)
-	if err != nil {
+	if errors.Is(err, exec.ErrNotFound) {
+		release = func() {} // testcontainers-go needs no docker command, and has its own reaper
+	} else if err != nil {
 		return nil, err
 	}
 	addr, remove, err := launch(ctx, c)

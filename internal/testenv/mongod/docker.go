@@ -40,7 +40,11 @@ func launchWithDockerCLI(ctx context.Context, c Container) (addr string, remove 
 		_, err := runDocker(ctx, "rm", "--force", "--volumes", c.Name)
 		return err
 	}
-	_, err = runDocker(ctx, append([]string{"run", "--detach", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
+	// If this process were killed during docker run, that command could start the server after the cleanup.
+	_, err = runDocker(ctx, append([]string{"create", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
+	if err == nil {
+		_, err = runDocker(ctx, "start", c.Name)
+	}
 	if err == nil {
 		addr, err = runDocker(ctx, "port", c.Name, ContainerPort)
 	}

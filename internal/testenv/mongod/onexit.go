@@ -1,15 +1,24 @@
 package mongod
 
 import (
-	"io"
+	"os"
 	"os/exec"
+
+	"github.com/execstore/mongostore/internal/testenv/onexit"
 )
 
-// RunOnExit arranges for command to run after this process exits, even if it is killed. Calling release
-// cancels the command.
-func RunOnExit(command ...string) (release func(), err error) {
-	const script = `read -r word; [ "$word" = release ] || exec "$@"`
-	cmd := exec.Command("/bin/sh", append([]string{"-c", script, "mongostore-on-death"}, command...)...)
+// RunOnExit arranges for a command to run after this process exits, even if it is killed. Calling release
+// cancels the command. The watchdog that starts the command is a second process of this program.
+func RunOnExit(name string, args ...string) (release func(), err error) {
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return nil, err
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	cmd := &exec.Cmd{Path: self, Args: append([]string{onexit.Name, path}, args...), Env: append(os.Environ(), onexit.Env+"=1")}
 	detach(cmd)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
@@ -20,8 +29,8 @@ func RunOnExit(command ...string) (release func(), err error) {
 	}
 	livePipes.Store(stdin, nil)
 	return func() {
-		livePipes.Delete(stdin)
-		_, _ = io.WriteString(stdin, "release\n")
+		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
+		livePipes.Delete(stdin)
 	}, nil
 }

@@ -118,6 +118,12 @@ func TestNoServerErrorSaysWhatToInstall(t *testing.T) {
 	}
 }
 
+func TestAdviceOnWindowsNamesOnlySourcesThatWork(t *testing.T) {
+	t.Parallel()
+	require.Regexp(t, "Linux containers, or start a mongod and set "+EnvURI+"$", noServerAdvice(ReplicaSetOfOne, false))
+	require.Regexp(t, ": start one and set "+EnvShardedURI+"$", noServerAdvice(ShardedServer, false))
+}
+
 func TestConcurrentInstallsRunOnceAndReplacePartialInstall(t *testing.T) {
 	useEmptyMachine(t, `echo "$@" >>"$HOME/calls"
 /bin/mkdir -p "$4/bin" && echo '#!/bin/sh' >"$4/bin/mongod" && /bin/chmod +x "$4/bin/mongod"`)

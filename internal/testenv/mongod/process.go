@@ -4,7 +4,8 @@
 // cluster of such processes, and [ShardCollection], [Distribute] and [MoveChunkOf] place data on its shards.
 //
 // A mongod and its data directory never outlive the process that started them, even after SIGKILL: a shell in
-// a separate session reads a pipe from that process and cleans up when the pipe closes (supervisor.sh).
+// a separate session reads a pipe from that process and cleans up when the pipe closes (supervisor.sh). A container is
+// removed in the same way, but without a shell ([RunOnExit]).
 //
 // The package depends only on the standard library and the driver, because users' tests import it through
 // mongostoretest.

@@ -40,6 +40,8 @@ func ForUsers() Sources {
 	return Sources{FromURI, FromPath, FromDockerCommand, FromConda, download}
 }
 
+var errUnsupported = errors.New("running a local mongod is not supported on " + runtime.GOOS)
+
 // UnavailableError reports why a source cannot be used on this machine.
 type UnavailableError struct {
 	Reason string
@@ -84,6 +86,9 @@ func (s Sources) findBinary(ctx context.Context, needRouter bool) (string, error
 	sources, err := s.allowed()
 	if err != nil {
 		return "", err
+	}
+	if !Supported {
+		return "", errUnsupported
 	}
 	var reasons []string
 	for _, source := range sources {
@@ -137,17 +142,27 @@ func AllowURI(value string) string {
 
 func noServerError(topology Topology, reasons []string) error {
 	slices.Reverse(reasons) // the last reason, such as a failed download, is the most useful
-	if topology == ShardedServer {
-		return fmt.Errorf("no sharded cluster: install mongod and mongos, or micromamba, or set %s (%s)", EnvShardedURI, oneLine(strings.Join(reasons, "; ")))
+	return fmt.Errorf("%s (%s)", noServerAdvice(topology, Supported), oneLine(strings.Join(reasons, "; ")))
+}
+
+func noServerAdvice(topology Topology, canRunMongod bool) string {
+	switch {
+	case topology == ShardedServer && canRunMongod:
+		return "no sharded cluster: install mongod and mongos, or micromamba, or set " + EnvShardedURI
+	case topology == ShardedServer:
+		return "no sharded cluster: start one and set " + EnvShardedURI
+	case canRunMongod:
+		return "no MongoDB server: install Docker, a local mongod, or micromamba, or set " + EnvURI
+	default:
+		return "no MongoDB server: run Docker with Linux containers, or start a mongod and set " + EnvURI
 	}
-	return fmt.Errorf("no MongoDB server: install Docker, a local mongod, or micromamba, or set %s (%s)", EnvURI, oneLine(strings.Join(reasons, "; ")))
 }
 
 // processSource returns a source that runs the mongod executable located by find.
 func processSource(name string, find func(context.Context) (string, error)) Source {
 	binary := func(ctx context.Context) (string, error) {
 		if !Supported {
-			return "", errors.New("running a local mongod is not supported on " + runtime.GOOS)
+			return "", errUnsupported
 		}
 		return find(ctx)
 	}

@@ -25,8 +25,8 @@ type supervisorShell struct {
 	buffered string // output that was read from stdout but not yet returned by readLine
 }
 
-// livePipes keeps the stdin pipes of the cleanup shells reachable. Otherwise the garbage collector would
-// close a pipe, and its shell would conclude that this process has exited.
+// livePipes keeps the stdin pipes of the supervisors and watchdogs reachable. Otherwise the garbage collector would
+// close a pipe, and its reader would conclude that this process has exited.
 var livePipes sync.Map
 
 // start starts the shell, which creates dir and runs command on each call of spawn.
