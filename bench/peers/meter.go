@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -93,9 +92,7 @@ func (m *meter) usage(ctx context.Context) (usage, error) {
 	if err != nil {
 		return u, err
 	}
-	var own syscall.Rusage
-	err = syscall.Getrusage(syscall.RUSAGE_SELF, &own)
-	u.clientCPU = time.Duration(own.Utime.Nano() + own.Stime.Nano())
+	u.clientCPU, err = ownCPU()
 	u.cpu += u.clientCPU
 	return u, err
 }

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -39,47 +38,26 @@ func startPostgres(ctx context.Context) (*postgresServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	owner, err := serverCredential()
-	if err != nil {
-		return nil, err
-	}
 	p := &postgresServer{port: 20000 + rand.IntN(12000), cancelCleanup: func() {}}
 	if p.dir, err = os.MkdirTemp("", "mongostore-postgres-"); err != nil {
 		return nil, err
 	}
-	if err := p.start(ctx, binaries, owner); err != nil {
+	if err := p.start(ctx, binaries); err != nil {
 		p.stop()
 		return nil, fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	return p, nil
 }
 
-// serverCredential returns the user to run PostgreSQL as, because PostgreSQL refuses to run as root. The
-// result is nil unless this process is root.
-func serverCredential() (*syscall.Credential, error) {
-	if os.Getuid() != 0 {
-		return nil, nil
-	}
-	nobody, err := user.Lookup("nobody")
+func (p *postgresServer) start(ctx context.Context, binaries string) error {
+	attributes, err := prepareServerUser(p.dir)
 	if err != nil {
-		return nil, err
-	}
-	uid, _ := strconv.ParseUint(nobody.Uid, 10, 32)
-	gid, _ := strconv.ParseUint(nobody.Gid, 10, 32)
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
-}
-
-func (p *postgresServer) start(ctx context.Context, binaries string, owner *syscall.Credential) error {
-	if owner != nil {
-		if err := os.Chown(p.dir, int(owner.Uid), int(owner.Gid)); err != nil {
-			return err
-		}
+		return err
 	}
 	data := filepath.Join(p.dir, "data")
 	command := func(name string, args ...string) *exec.Cmd {
 		cmd := exec.Command(filepath.Join(binaries, name), args...)
-		cmd.Dir = p.dir
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner, Setsid: true} // Ctrl-C must reach only this process, which then stops the server
+		cmd.Dir, cmd.SysProcAttr = p.dir, attributes
 		return cmd
 	}
 	out, err := command("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-instructions").CombinedOutput()

@@ -5,7 +5,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -154,7 +153,9 @@ func TestUnexpectedWorkerExitIsReported(t *testing.T) {
 	f := newFleet(smallConfig(server, database))
 	require.NoError(t, f.Start())
 	defer f.Stop()
-	require.NoError(t, syscall.Kill(f.Pid(1), syscall.SIGKILL))
+	worker, err := os.FindProcess(f.Pid(1))
+	require.NoError(t, err)
+	require.NoError(t, worker.Kill())
 	require.ErrorContains(t, <-f.Errors(), "worker 1 (pid ")
 }
 
