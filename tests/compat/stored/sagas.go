@@ -61,7 +61,8 @@ func (w *sagaWriter) writeActions() {
 	w.startTrip("open", hotel, awaitGo)
 	w.startTrip("kept", hotel, keep, flight, awaitGo, wf.Broken("pay"))
 	w.startTrip("retrying", hotel, book(wf.Flaky("flight"), wf.Step("free-flight")), wf.Broken("pay"))
-	w.startTrip("undoing", hotel, book(wf.Step("flight"), wf.Flaky("free-flight")), book(wf.Step("car"), wf.Step("free-car")), wf.Broken("pay"))
+	w.startTrip("undoing", hotel, book(wf.Step("flight"), wf.Flaky("free-flight")), book(wf.Step("car"), wf.Step("free-car")),
+		wf.Broken("pay"))
 	w.startTrip("undone", hotel, book(wf.Broken("flight"), wf.Step("free-flight")))
 	w.startTrip("cancelled", hotel, wf.Signal("never", 0))
 	w.startTrip("cancelling", hotel, wf.Signal("never", 0))
