@@ -101,7 +101,6 @@ func TestCrashDetectsRepeatedEffectOfWorkflow(t *testing.T) {
 
 func TestCrashAcceptsTransactionalStep(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	mongostoretest.CrashAfterEachWrite(t, flowApp(func(p *flowProcess) func(*flow.Context) error {
 		p.app.Outcome = p.sales.read
 		return func(c *flow.Context) error {

@@ -52,7 +52,6 @@ func formValues(body, name string) (all []string) {
 
 func TestActions(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillOddNames(t)
 	pages := http.StripPrefix("/ops", monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true}))

@@ -31,7 +31,6 @@ func linkURL(body, text string) string {
 
 func TestPagesShowWhatIsHappening(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox})
@@ -74,6 +73,7 @@ func TestFinishedExecutionsAreListedNewestFirst(t *testing.T) {
 
 func TestRetryingRunsAreNotHidden(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	startFamily(t, runs, func(c *flow.Context, _ any) (any, error) {
 		return nil, runs.Step(c, "charge", 0, nil, errors.New("declined"))

@@ -45,7 +45,6 @@ func confirmPreview(t testing.TB, h http.Handler, address, button string) string
 
 func TestBulkCancelActsOnlyOnThePreviewedRuns(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, maskingCodec{})
 	w := flow.Register(runs.Engine, "w", func(c *flow.Context, _ string) (any, error) {
 		if again, err := flow.WaitForSignal[string](c, "go", 0); err != nil || again == "no" {
@@ -154,6 +153,7 @@ func TestBulkResume(t *testing.T) {
 
 func TestBulkCancelStaysInItsQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	runs := monitortest.OpenRuns(t, client, database, nil)
 	other := *runs
@@ -234,6 +234,7 @@ func TestBulkRoundsFitTheFormAndMakeProgress(t *testing.T) {
 
 func TestBulkCancelReportsErrorsMidway(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const total = 40
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	runs := monitortest.OpenRuns(t, client, database, nil)

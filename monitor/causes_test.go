@@ -19,7 +19,6 @@ const resetGroup = "read tcp *:*->*:*: connection reset by peer"
 
 func TestCausesAreGroupedAndFiltered(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	for i := range 21 {
 		s.Emit(t, fmt.Sprintf("o-%02d", i), "")

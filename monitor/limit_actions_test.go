@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -46,7 +45,6 @@ func confirmedOverride(concurrency, rate, per string) url.Values {
 
 func TestOverrideQuotas(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newFilledLimits(t)
 	form := quotaFormOf(t, pages, importsURL, "total", "Override…")
 	require.Equal(t, []string{"5", "1200", "1h"}, []string{form.Get("concurrency"), form.Get("rate"), form.Get("per")})

@@ -60,7 +60,6 @@ func linkTo(t *testing.T, h http.Handler, address, pattern string) string {
 
 func TestLimitsPages(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	_, pages := newFilledLimits(t)
 	requireText(t, pages, "/?page=stuck", "Dead letters Limits", "Nothing is stuck.")
 	requireText(t, pages, limitsURL,
@@ -88,6 +87,7 @@ func TestLimitsPages(t *testing.T) {
 
 func TestListDoesNotSplitTheNamesOfPendingCalls(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewLimitedRuns(t, monitortest.ServiceLimits())
 	w := flow.Register(runs.Engine, "wait", func(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[any](c, "a, limit b", 0) })
 	_, err := w.Start(t.Context(), "signal", nil)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -33,7 +32,6 @@ func fillSecrets(t testing.TB, s *monitortest.Shop) {
 // Every payload must pass through Options.Payload, with its kind, ID and type, before it is shown.
 func TestPayloadsCanBeHidden(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	fillSecrets(t, s)
 	open := monitortest.Crawl(t, monitor.New(s.Store, monitor.Options{Outbox: s.Outbox}), "http://shop.example/")

@@ -15,7 +15,6 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -70,7 +69,6 @@ var remedyCases = []struct{ address, button, confirm, want string }{
 
 func TestRemedies(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewShop(t)
 	s.FillIncident(t)
 	pages := monitor.New(s.Store, monitor.Options{Outbox: s.Outbox, Actions: true, ControlActions: true, PermanentActions: true})
@@ -145,7 +143,6 @@ func discardAllDeadLetters(t testing.TB, store *mongostore.Store, h http.Handler
 
 func TestRunRemedies(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	startFamily(t, runs, waitForGo)
 	store := runs.Engine.Store()

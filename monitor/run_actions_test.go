@@ -116,7 +116,6 @@ func TestCancelRun(t *testing.T) {
 
 func TestResumeRun(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	for id, c := range map[string]struct {

@@ -84,6 +84,7 @@ func TestItemsPassThroughThePayloadOption(t *testing.T) {
 
 func TestItemsWithACustomCodecAreHidden(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, maskingCodec{})
 	startAgent(t, runs)
 	runs.Clock.RunFor(t, 2*time.Hour, runs.Engine)

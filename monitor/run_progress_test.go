@@ -36,6 +36,7 @@ func withAllRunActions(e *flow.Engine) http.Handler {
 
 func TestRunPageShowsARetryWhileItRuns(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	pages := withAllRunActions(runs.Engine)
 	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
@@ -72,6 +73,7 @@ func TestRunPageShowsAFirstAttemptOnTheAxis(t *testing.T) {
 
 func TestRunPageSpeaksOfRunsInEveryState(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	store, pages := runs.Engine.Store(), withAllRunActions(runs.Engine)
 	runs.Start(t, "r", nil, waitForGo)

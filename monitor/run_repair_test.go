@@ -30,7 +30,6 @@ var (
 
 func newRepairMonitor(t *testing.T) (*monitortest.Runs, http.Handler) {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	return runs, monitor.New(runs.Engine.Store(), repairOptions)
 }
@@ -113,6 +112,7 @@ func TestRewindAppliesOnlyThePreviewedExceptions(t *testing.T) {
 
 func TestRefusedRewindOffersExceptions(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	book := registerBooking(runs)
 	child := flow.Register(runs.Engine, "child", func(c *flow.Context, _ any) (any, error) { return nil, runs.Step(c, "a", 0, nil, nil) })
@@ -163,6 +163,7 @@ func TestResolveTakesAResultOrAnError(t *testing.T) {
 
 func TestResolveOffersTheNextUndo(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	book := registerBooking(runs)
 	runs.Start(t, "trip", nil, func(c *flow.Context, _ any) (any, error) {
@@ -184,6 +185,7 @@ func TestResolveOffersTheNextUndo(t *testing.T) {
 
 func TestResolveOffersAnActionWithoutState(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	var interruptErr error
 	book := flow.RegisterAction(runs.Engine, "book", func(ctx context.Context, _ int) (int, error) {
@@ -211,6 +213,7 @@ func TestResolveOffersAnActionWithoutState(t *testing.T) {
 
 func TestRepairsNeedTheirOption(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	runs.FillWrongTax(t, "mail")
 	runs.FillDispute(t, "sub/8", "tax")
@@ -235,6 +238,7 @@ func TestRepairsNeedTheirOption(t *testing.T) {
 
 func TestRepairActionsControlOnlyRuns(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	hourly := func(last time.Time) time.Time { return last.Add(time.Hour) }
 	flow.Register(runs.Engine, "report", waitForGo).Schedule("s", hourly, func(time.Time) any { return nil })
@@ -252,6 +256,7 @@ func TestRepairActionsControlOnlyRuns(t *testing.T) {
 
 func TestInterruptedRepairDoesNotClaimThatNothingChanged(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	runs.FillWrongTax(t, "mail")
 	runs.Pause(t, "sub/7")
@@ -269,6 +274,7 @@ func TestInterruptedRepairDoesNotClaimThatNothingChanged(t *testing.T) {
 
 func TestTimelineLabelsOnlyStoredRecoveries(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	book := registerBooking(runs)
 	trip := flow.Register(runs.Engine, "trip", func(c *flow.Context, id string) (int, error) {
@@ -295,6 +301,7 @@ func TestTimelineLabelsOnlyStoredRecoveries(t *testing.T) {
 
 func TestRunPageMentionsEarlierSteps(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs, pages := newRepairMonitor(t)
 	runs.Start(t, "r", nil, func(c *flow.Context, in any) (any, error) {
 		if in == nil {

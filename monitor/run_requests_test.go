@@ -30,7 +30,6 @@ func newAnsweredRun(t *testing.T, codec mongostore.Codec, note string) *monitort
 
 func TestRunPageShowsStateAndUnansweredRequests(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := newAnsweredRun(t, nil, markupAndControls)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.NotRegexp(t, "Unanswered|cancellation", requireTexts(t, pages, "r", `Published state { "budget": 500, "note": "`))

@@ -50,6 +50,7 @@ func TestRetrySelectedRuns(t *testing.T) {
 
 func TestRetryFromAStalePageResumesNoRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for page, button := range map[string]string{"/?page=stuck": "Retry all on this page", runURL("r"): "Retry now"} {
 		t.Run(button, func(t *testing.T) {
 			t.Parallel()

@@ -43,7 +43,6 @@ func waitForGo(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[
 
 func TestRunPage(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillOrder(t)
 	require.NoError(t, runs.Engine.Signal(t.Context(), "order-1042", "note", "fragile", ""))
@@ -66,6 +65,7 @@ func TestRunPage(t *testing.T) {
 
 func TestRunPageShowsRejectedSignalsAndResumedChildren(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	child := flow.Register(runs.Engine, "child", func(c *flow.Context, _ any) (any, error) {
 		return nil, runs.Step(c, "pay", 0, nil, mongostore.Permanent(errors.New("declined")))

@@ -30,7 +30,6 @@ func registerBooking(runs *monitortest.Runs) *flow.Action[string, int] {
 
 func TestRunPageShowsActionsAndAFailingUndo(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	book := registerBooking(runs)
 	runs.Start(t, "trip", nil, func(c *flow.Context, _ any) (any, error) {

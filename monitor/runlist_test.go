@@ -50,7 +50,6 @@ func copyRunDocument(t testing.TB, runs *monitortest.Runs, id string, n int) {
 
 func TestRunList(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillRunList(t)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})

@@ -25,7 +25,6 @@ func noScheduleInput(time.Time) any { return nil }
 
 func TestSchedulesPage(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillSchedules(t)
 	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})

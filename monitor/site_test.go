@@ -100,7 +100,6 @@ func requireFailedOverview(t *testing.T, pages http.Handler, want ...string) {
 
 func TestSiteRoutes(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := monitortest.NewSite(t)
 	s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: "order-1"}}, mongostore.Changes{})
 	s.Orders.Start(t, "both", nil, waitForGo)

@@ -67,6 +67,7 @@ func TestShowExplainsSelectAndTimeout(t *testing.T) {
 
 func TestTerminatedRunHasYetToCancelItsChildren(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for remedy, want := range map[string]string{"resume r -yes": "1 of 1", "discard -flow -all -yes": "children of run r may keep running"} {
 		t.Run(remedy, func(t *testing.T) {
 			t.Parallel()

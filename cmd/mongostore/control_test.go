@@ -125,6 +125,7 @@ func TestResumeRetriesAFailedChild(t *testing.T) {
 
 func TestShowListsSignalsThatDoNotDecode(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	survey := flow.Register(s.engine, "survey", func(c *flow.Context, _ int) (int, error) { return flow.WaitForSignal[int](c, "stars", 0) })
 	_, err := survey.Start(t.Context(), "r", 0)
@@ -196,6 +197,7 @@ func TestResumeRejectsAFinishedRunWithADamagedStatus(t *testing.T) {
 
 func TestRunIDsAsArguments(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "a", "b", "-", "full")
 	s.requireRun(t, "signal a - -yes", exitOK, "signal: 1 of 1 run\n")

@@ -28,6 +28,7 @@ func (s *flowFixture) requireNoRepairIsOffered(t *testing.T, id string) string {
 
 func TestRunWithADamagedCheckpointIsTerminatedAndDeleted(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const id = "—yes"
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, id)
@@ -66,6 +67,7 @@ func TestRunWhoseStateDoesNotDecodeIsDeleted(t *testing.T) {
 
 func TestRepairReportsOnlyAStateThatDoesNotDecode(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "twice")
 	s.overwrite(t, "flow_executions", "twice", "data", `{"status":"WAITING","calls":7}`)
@@ -80,6 +82,7 @@ func TestRepairReportsOnlyAStateThatDoesNotDecode(t *testing.T) {
 
 func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.emits = true
 	s.start(t, "ok")

@@ -54,7 +54,6 @@ func TestLimitsRejectsInvalidCommandLines(t *testing.T) {
 
 func TestLimitsShowsQuotasAndTheirUse(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.requireRun(t, "limits", exitOK, "the queue has no limits")
 	since := s.clock.Now()
@@ -107,7 +106,6 @@ func TestLimitsSaysWhatItLeavesOut(t *testing.T) {
 
 func TestLimitsSetKeepsTheOtherPartsOfAQuota(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRefusal(t, "limits set other -stop", exitNotFound, "limit other not found")
@@ -234,7 +232,6 @@ func TestLimitsSetAsksForAPass(t *testing.T) {
 
 func TestLimitsRepair(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newLimitsFixture(t)
 	s.backlog(t)
 	s.requireRefusal(t, "limits repair other", exitNotFound, "limit other not found")

@@ -46,6 +46,7 @@ func (s *fixture) pasteFromPage(t *testing.T, pages http.Handler, page, subcomma
 
 func TestMonitorSuggestsSetupOfItsOwnStores(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	events, err := outbox.New(s.client, outbox.Config{Database: s.db.Name(), Prefix: "-yes"})
 	require.NoError(t, err)
@@ -87,6 +88,7 @@ func TestMonitorSuggestsCommandsForItsOwnQueue(t *testing.T) {
 
 func TestMonitorLogsNoRepairCommandOfAnotherQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "beta")
 	s.withPastQueue(t, mongostore.Config{}, "alpha").start(t, "ok")
 	s.start(t, "ok")

@@ -134,7 +134,6 @@ func (s *flowFixture) doctorFindings(t *testing.T) map[any]string {
 
 func TestDoctorOnQueue(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "ok")
 	require.Empty(t, s.doctorFindings(t))
@@ -185,6 +184,7 @@ func TestDoctorChecksShardKeyOfCheckpoints(t *testing.T) {
 
 func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "retry", "-a b")
 	requireHints := func(codeOfListings int) {
 		for line, code := range map[string]int{

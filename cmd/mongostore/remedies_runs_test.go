@@ -87,6 +87,7 @@ func TestDiscardAndDeleteStrandNoRun(t *testing.T) {
 
 func TestRepairOfADamagedRunIsSuggestedInItsQueue(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{Prefix: "shop_"}, "mail")
 	s.start(t, "ok")
 	s.overwrite(t, "shop_flow_mail_executions", "ok", "version", "broken")
@@ -96,6 +97,7 @@ func TestRepairOfADamagedRunIsSuggestedInItsQueue(t *testing.T) {
 
 func TestSuggestedCommandTakesAnIDThatLooksLikeTheValueOfAFlag(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "On")
 	s.requireRefusal(t, "delete On -flow", exitProblemFound, "`mongostore cancel -flow -- On`")

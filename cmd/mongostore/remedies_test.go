@@ -65,7 +65,6 @@ func TestBuryKeepsTheLastError(t *testing.T) {
 
 func TestRetry(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newStoreFixture(t)
 	entry := s.failing(t, "a", "", "refused")
 	s.failing(t, "b", "", "reset by 10.0.0.7:41")
@@ -229,7 +228,6 @@ func TestRepairAllUsesTheApplicationsSettings(t *testing.T) {
 
 func TestCausesAreGrouped(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newStoreFixture(t)
 	for i := range 20 {
 		s.dead(t, fmt.Sprint("reset", i), "", fmt.Sprintf("read tcp 10.0.0.1:%d:\treset", 40000+i))
@@ -274,7 +272,6 @@ func TestShowNamesBlockedDescendants(t *testing.T) {
 
 func TestRemediesOnOutbox(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.requireChange(t, "setup -outbox", 1, "outbox_deliveries does not exist yet")
 	s.requireRun(t, "doctor -outbox", exitOK)

@@ -11,10 +11,12 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestRetryLeavesARunThatFailsMeanwhile(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, line := range []string{"retry -all", "retry a", "resume a"} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
@@ -51,6 +53,7 @@ func TestRetryLeavesARunThatFailsMeanwhile(t *testing.T) {
 
 func TestRetryAllSkipsARunWhoseRetryIsDeadLettered(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "retry")
 	require.NoError(t, s.engine.Resume(t.Context(), "retry"))

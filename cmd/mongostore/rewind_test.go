@@ -29,7 +29,6 @@ func (s *fixture) requireShell(t *testing.T, line string, code int, want ...stri
 
 func newQueueWithRuns(t *testing.T, inputs ...string) *flowFixture {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	require.NoError(t, s.engine.Setup(t.Context()))
 	s.start(t, inputs...)
@@ -71,6 +70,7 @@ func TestRewindAndResolveReplaceAWrongResult(t *testing.T) {
 
 func TestResolveStoresAnError(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "retry")
 	s.requireRun(t, "pause -flow retry -yes", exitOK)
 	for _, outcome := range []string{"null -error no", "-error ''", "''"} {
@@ -84,6 +84,7 @@ func TestResolveStoresAnError(t *testing.T) {
 
 func TestRefusedRewindPrintsItsPreview(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t)
 	book := flow.RegisterAction(s.engine, "book", func(context.Context, int) (int, error) { return 7, nil },
 		func(context.Context, int, int) error { return nil })
@@ -102,6 +103,7 @@ func TestRefusedRewindPrintsItsPreview(t *testing.T) {
 
 func TestRewindRefusesARunThatHasChangedSinceThePreview(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "r")
 	s.requireRun(t, "pause -flow r -yes", exitOK)
 	s.onLog = func(text string) {
@@ -120,6 +122,7 @@ func TestRefusalForTooManySignalsKeepsItsAdvice(t *testing.T) {
 
 func TestRewindAcceptsTheNamesThatShowPrints(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t)
 	names := []string{controlText, "it's", "two  spaces ", strings.Repeat("long", 50)}
 	s.startWorkflow(t, "r", func(c *flow.Context) error {
@@ -143,6 +146,7 @@ func TestRewindAcceptsTheNamesThatShowPrints(t *testing.T) {
 
 func TestShowMarksARecovery(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "r")
 	require.NotRegexp(t, "recovered|resolved|rewound|restarted", s.requireRun(t, "show -flow r", exitOK).out)
 	_, err := s.db.Collection("flow_checkpoints").UpdateMany(t.Context(), bson.M{}, bson.M{"$set": bson.M{"recovered": true}})

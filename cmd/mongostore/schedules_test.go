@@ -25,7 +25,6 @@ func (s *flowFixture) requireSchedule(t *testing.T, state string, doctorCode int
 
 func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	const name = "-it's nightly"
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
 	s.order.Schedule(name, nextHalfHour, func(time.Time) string { return "ok" })

@@ -18,7 +18,6 @@ import (
 
 func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	require.NoError(t, s.engine.Setup(t.Context()))
 	doErrors := map[string]error{"boat": mongostore.Permanent(errors.New("sold out" + unprintable))}

@@ -19,7 +19,6 @@ const controlText, shownControlText = "<b>" + unprintable + "\r\n\u009b\u202e.",
 // newAskedRun stores the run "r", which has handled one request with the given payload.
 func newAskedRun(t *testing.T, codec mongostore.Codec, budget any) *flowFixture {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{Codec: codec}, "")
 	_, err := flow.Register(s.engine, "budgets", monitortest.AnswerBudgets).Start(t.Context(), "r", controlText)
 	require.NoError(t, err)
@@ -51,12 +50,14 @@ func TestShowPrintsStateAndUnansweredRequests(t *testing.T) {
 
 func TestShowPrintsNowButNoStateWithACustomCodec(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newAskedRun(t, taggedCodec{}, 500)
 	require.NotContains(t, s.showRun(t, "now opened  returned "+formatTime(s.clock.Now())+"\n"), "published_state")
 }
 
 func TestShowDoesNotBlameARejectedRequestForAWait(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	shown := newAskedRun(t, nil, "no number").showRun(t, "budget  dropped")
 	require.Equal(t, "waiting for signal budget#1", shown["why"])
 	for _, field := range []string{"unanswered_requests", "published_state", "cancelled_at", "cancel_reason"} {

@@ -33,6 +33,7 @@ func TestStartCreatesOrReplacesARun(t *testing.T) {
 
 func TestRerunWithAnUnknownOutcomeAdvisesACheck(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "fail")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

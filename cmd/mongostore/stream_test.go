@@ -43,6 +43,7 @@ func TestStreamPrintsItemsAndDiscards(t *testing.T) {
 
 func TestStreamPrintsMoreThanShow(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{Codec: taggedCodec{}}, "")
 	s.startWorkflow(t, "r", func(c *flow.Context) error {
 		return flow.Do(c, unprintable, func(ctx context.Context) (err error) {

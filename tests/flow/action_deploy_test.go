@@ -63,6 +63,7 @@ var changesBeforeCharge = map[string]func(before, order call) call{
 
 func TestNoDeployHidesAnAction(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for state, prepare := range chargedOrders {
 		for name, change := range changesBeforeCharge {
 			for _, end := range []string{"timeout", "cancel"} {
@@ -103,6 +104,7 @@ func (s *saga) ifChecked(name string, then ...call) call {
 
 func TestRunWithAnActionCancelsAnAddedCheckUnlessItMayHaveBegun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for state, prepare := range chargedOrders {
 		t.Run(state, func(t *testing.T) {
 			withSaga(t, func(t *testing.T, s *saga) {
@@ -123,6 +125,7 @@ func TestRunWithAnActionCancelsAnAddedCheckUnlessItMayHaveBegun(t *testing.T) {
 }
 
 func TestCancelledRunWithAnActionFinishesTheStepInWhichItCrashed(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		order := inOrder(s.charge("a"), func(c *flow.Context) error {
 			return flow.Do(c, "ship", func(ctx context.Context) error { return s.serve(ctx, "ship") })
@@ -135,6 +138,7 @@ func TestCancelledRunWithAnActionFinishesTheStepInWhichItCrashed(t *testing.T) {
 }
 
 func TestCancelledRunWithAnActionWarnsOfHiddenSteps(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.begin(s.charge("a"), s.step("reserve"), awaitParcel)
 		s.deploy(waitFor("added"))
@@ -144,6 +148,7 @@ func TestCancelledRunWithAnActionWarnsOfHiddenSteps(t *testing.T) {
 }
 
 func TestRemovedApprovalDoesNotLetACancelledRunBeginAnAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.step("ask"), waitFor("approved"), s.charge("a"), s.ifChecked("ship"))
 		s.deploy(s.ifChecked("quote"), s.charge("a"), s.ifChecked("ship"))
@@ -153,6 +158,7 @@ func TestRemovedApprovalDoesNotLetACancelledRunBeginAnAction(t *testing.T) {
 }
 
 func TestCancelBeforeAnyWorkerBeginsNoAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.opts.Step.IgnoreCancel = true
 		s.deploy(s.charge("a"), awaitParcel)
@@ -164,6 +170,7 @@ func TestCancelBeforeAnyWorkerBeginsNoAction(t *testing.T) {
 }
 
 func TestActionWithoutARecordIsCancelledAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		p := s.beginAndFreezeBeforeInsert(1, s.charge("a"))
 		s.deploy(s.charge("a"))
@@ -174,6 +181,7 @@ func TestActionWithoutARecordIsCancelledAfterACrash(t *testing.T) {
 }
 
 func TestCancelledRunWithAnActionStillReachesItsPayment(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.charge("a"), s.handWrittenOrder)
 		s.deploy(s.step("check"), s.charge("a"), s.handWrittenOrder)
@@ -183,6 +191,7 @@ func TestCancelledRunWithAnActionStillReachesItsPayment(t *testing.T) {
 }
 
 func TestEngineWithoutAnOpenActionDoesNotCallTheFunction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		const cause = `action "charge" of step "a" is not registered`
 		s.begin(s.charge("a"), awaitParcel)
@@ -200,6 +209,7 @@ func TestEngineWithoutAnOpenActionDoesNotCallTheFunction(t *testing.T) {
 }
 
 func TestCheckReplayReportsAnInputThatTheUndoCannotDecode(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.begin(s.charge("a"), awaitParcel)
 		e := s.newEngine()
@@ -212,6 +222,7 @@ func TestCheckReplayReportsAnInputThatTheUndoCannotDecode(t *testing.T) {
 
 func TestBegunStepCannotBecomeAnActionNorTheReverse(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, was := range []string{"a step", "an action"} {
 		for _, isRetrying := range []bool{false, true} {
 			t.Run(fmt.Sprint(was, " ", isRetrying), func(t *testing.T) {
@@ -236,6 +247,7 @@ func TestBegunStepCannotBecomeAnActionNorTheReverse(t *testing.T) {
 }
 
 func TestVersionRecognizesARunThatCrashedInItsFirstAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.beginAndFreezeIn("charge a", s.charge("a"))
 		version := -1

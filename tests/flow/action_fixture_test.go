@@ -39,7 +39,6 @@ var (
 
 func withSaga(t *testing.T, test func(t *testing.T, s *saga)) {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) { test(t, newSaga(f)) })
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestKeepCoversOnlyItsBranchAndTheJoinedOnes(t *testing.T) {
@@ -29,6 +30,7 @@ func TestKeepCoversOnlyItsBranchAndTheJoinedOnes(t *testing.T) {
 }
 
 func TestKeepThatADeployPutsBeforeAChargeDoesNotKeepIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.charge("a"), s.charge("b"), awaitParcel)
 		s.deploy(s.charge("a"), keepActions, s.charge("b"), awaitParcel)
@@ -38,6 +40,7 @@ func TestKeepThatADeployPutsBeforeAChargeDoesNotKeepIt(t *testing.T) {
 }
 
 func TestKeepOutlivesItsCallAndCoversAnAddedAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.charge("b"), keepActions, waitFor("go"))
 		s.deploy(s.charge("a"), s.charge("b"), keepActions, waitFor("go"), awaitParcel)
@@ -89,6 +92,7 @@ func TestSuccessKeepsOnlyTheActionsThatItReached(t *testing.T) {
 }
 
 func TestContinueAsNewWithAnOpenActionBlocks(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.charge("a"), continueAsNew)
 		s.requireBlocked("call Keep", "charge a")

@@ -27,6 +27,7 @@ func countWriteCommands(rec *mongotest.Commands) (writes int) {
 
 func TestOrderSagaSendsAtMost13Writes(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, status := range []string{"DONE", "CANCELLED"} {
 		t.Run(status, func(t *testing.T) {
 			withSaga(t, func(t *testing.T, s *saga) {
@@ -52,6 +53,7 @@ func TestOrderSagaSendsAtMost13Writes(t *testing.T) {
 }
 
 func TestCostOfActionsInAMapIsLinear(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		n := mongotest.EnvInt(t, "MONGOSTORE_TEST_ACTIONS", 1000)
 		e, rec := engineWithRecorder(s.fixture, flow.Options{LeaseFor: time.Hour})

@@ -58,6 +58,7 @@ func TestActionIsFinishedWithItsStoredInputDespiteCancelAndDefaults(t *testing.T
 }
 
 func TestActionIsNeverPipelined(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.opts.Step.MayRepeatAfterCrash = true
 		var stored int
@@ -67,6 +68,7 @@ func TestActionIsNeverPipelined(t *testing.T) {
 }
 
 func TestActionResultThatCannotBeStoredIsAFailedAttempt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		results, undone := []float64{math.NaN(), 7}, 0.0
 		s.e = s.newEngine()
@@ -89,6 +91,7 @@ func TestActionResultThatCannotBeStoredIsAFailedAttempt(t *testing.T) {
 }
 
 func TestRunResultThatCannotBeStoredUndoesNothing(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.deploy()
 		start(s.fixture, flow.Register(s.e, "NaN", func(c *flow.Context, _ int) (float64, error) { return math.NaN(), s.charge("a")(c) }), "r", 0)
@@ -98,6 +101,7 @@ func TestRunResultThatCannotBeStoredUndoesNothing(t *testing.T) {
 }
 
 func TestSuccessThatContradictsAPermanentErrorIsLogged(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.decline("charge a")
 		p := s.beginAndFreezeBeforeInsert(2, s.charge("a"))
@@ -189,6 +193,7 @@ func TestTerminateLogsOpenActionsAndABugUndoesNothing(t *testing.T) {
 }
 
 func TestUnfinishedActionStaysOpenAfterResumeAndTerminate(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.decline("charge a")
 		s.begin(s.charge("a"))
@@ -202,6 +207,7 @@ func TestUnfinishedActionStaysOpenAfterResumeAndTerminate(t *testing.T) {
 }
 
 func TestRunStartsOverOnlyAfterItsLastUndo(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.decline("refund a")
 		s.begin(s.charge("a"), awaitParcel)
@@ -238,6 +244,7 @@ func TestWaitReturnsAfterTheUndosOfAChild(t *testing.T) {
 }
 
 func TestAttachedChildIsCancelledBeforeTheUndosOfItsParent(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		var child intWorkflow
 		s.decline("refund parent")

@@ -89,6 +89,7 @@ func TestCancelGetsPastAnAddedCallWhoseResultIsChecked(t *testing.T) {
 }
 
 func TestCancelAfterADeployThatMovesOrGuardsAStoredStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	shipped, trial := waitFor("shipped"), sleepFor("trial", 24*time.Hour)
 	for name, deploy := range map[string]func(j *stepJournal) (before, after call, want []string){
 		"moved behind a sleep and a charge": func(j *stepJournal) (call, call, []string) {
@@ -147,6 +148,7 @@ func TestCancelAfterADeployThatMovesOrGuardsAStoredStep(t *testing.T) {
 }
 
 func TestCancelOfAParentAfterADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, addsSleep := range map[string]bool{"moved step": false, "added sleep": true} {
 		t.Run(name, func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
@@ -254,6 +256,7 @@ func TestCancelEndsTheRetriesOfAStepAfterADeploy(t *testing.T) {
 
 func TestCancelGetsPastAddedCallsToAChargeThatHasBegun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	cancelBegunChargeAfterAddedCheck(t, sleepFor("nap", 24*time.Hour), true)
 	cancelBegunChargeAfterAddedCheck(t, new(stepJournal).step("log"), "approved")
 }
@@ -305,6 +308,7 @@ func cancelBegunChargeAfterAddedCheck[T comparable](t *testing.T, added call, go
 }
 
 func TestRemovedStepThatHadBegunDoesNotDisableCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, test := range map[string]struct {
 		first   call
 		charges int

@@ -196,6 +196,7 @@ func TestCancelledBranchCompensatesWhileASiblingRetries(t *testing.T) {
 }
 
 func TestStepWhoseCancellationIsCommittedIsNotAttemptedAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var log effectLog
 		crashing, proxy := engineBehindProxy(f, flow.Options{StopTimeout: time.Millisecond})

@@ -108,6 +108,7 @@ func TestDeadlineCountsFromAtAndSurvivesCrashesAndContinueAsNew(t *testing.T) {
 }
 
 func TestRunThatContinuesAfterItsTimeoutHasNoDeadline(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		startWith(f, flow.Register(e, "w", func(c *flow.Context, generation int) (int, error) {

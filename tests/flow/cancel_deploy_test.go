@@ -135,6 +135,7 @@ func TestCancelAfterADeployLetsTheFunctionLearnOfEveryStoredResult(t *testing.T)
 }
 
 func TestCancelEndsAnAddedSleepAtWhichTheRunAlreadyWaits(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := steps.order(sleepFor("pack", time.Minute), waitFor("shipped"))
@@ -150,6 +151,7 @@ func TestCancelEndsAnAddedSleepAtWhichTheRunAlreadyWaits(t *testing.T) {
 }
 
 func TestAddedWaitAheadOfTheChargeBlocksACancelledRunUntilItsSignal(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := steps.order(waitFor("shipped"))
@@ -167,6 +169,7 @@ func TestAddedWaitAheadOfTheChargeBlocksACancelledRunUntilItsSignal(t *testing.T
 }
 
 func TestDeployDuringACompensationDoesNotCutItShort(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		order := inOrder(steps.step("charge"), func(c *flow.Context) error {
@@ -224,6 +227,7 @@ func TestCancelGetsPastManyAddedChecksToTheRefund(t *testing.T) {
 }
 
 func TestDoubtAboutARemovedStepEndsAtTheRunsOwnWait(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		nap := sleepFor("nap", time.Hour)
@@ -241,6 +245,7 @@ func TestDoubtAboutARemovedStepEndsAtTheRunsOwnWait(t *testing.T) {
 }
 
 func TestCancelledLoopRefundsEveryChargeInAnyOrder(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var charges, refunds stepJournal
 		items, isShuffled := []string{"a", "b", "c", "d"}, false

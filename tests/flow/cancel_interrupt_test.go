@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 var interruptible = flow.StepOptions{Interruptible: true}
@@ -135,6 +136,7 @@ func TestTerminateInterruptsCompensation(t *testing.T) {
 }
 
 func TestCancelAfterACrashCallsAnInterruptibleStepWithAnEndedContext(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		crashed := newFreezingProcess(f)
 		start(f, registerFunc(crashed.Engine, funcOfOneStep(func(context.Context) error { crashed.freeze(); return nil })), "run", 0)
@@ -154,6 +156,7 @@ func TestCancelAfterACrashCallsAnInterruptibleStepWithAnEndedContext(t *testing.
 }
 
 func TestCancelDoesNotInterruptAStepThatADeployPutBeforeAStoredResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		f.drain(startCall(f, steps.order(waitFor("shipped"))))

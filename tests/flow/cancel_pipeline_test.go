@@ -67,6 +67,7 @@ func TestCancelAfterACrashEndsTheFirstStepThatNoProcessCanHaveBegun(t *testing.T
 }
 
 func TestCancelIsPromptOnceTheRunHasCaughtUpWithACrashedProcess(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		crashWithAQueue(f, new(stepJournal))
@@ -80,6 +81,7 @@ func TestCancelIsPromptOnceTheRunHasCaughtUpWithACrashedProcess(t *testing.T) {
 }
 
 func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		p := newFreezingProcess(f)
@@ -96,6 +98,7 @@ func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *tes
 
 // A cancellation that arrives during the load makes a branch yield if a sibling has yet to replay its checkpoints.
 func TestYieldDuringABackoffRemembersTheCrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var attempts atomic.Int32

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
@@ -68,6 +69,7 @@ func TestRunAndChildGetTheFirstCancellation(t *testing.T) {
 }
 
 func TestContinueAsNewKeepsOnlyAnUndeliveredCancellation(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, generation int) (int, error) {
 			if generation > 0 {
@@ -88,6 +90,7 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancellation(t *testing.T) {
 }
 
 func TestCancellationWithoutAStoredTimeIsTheSameOnEveryReplay(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(publishCancellation(t, waitFor("never")))
 		patchSnapshot(r.fixture, r.e, "r", func(run map[string]any) {
@@ -122,6 +125,7 @@ func TestNowIsStoredAndNeverCancelled(t *testing.T) {
 }
 
 func TestDeadlinePrecedesALaterCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(publishCancellation(t, waitFor("never")), flow.StartOptions{Timeout: time.Hour})
 		deadline := r.clock.Now().Add(time.Hour)
@@ -133,6 +137,7 @@ func TestDeadlinePrecedesALaterCancel(t *testing.T) {
 }
 
 func TestDeadlineThatAChildReportsFirstStaysTheCause(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		fastClock, deadline := new(mongostoretest.Clock), r.clock.Now().Add(time.Hour)
 		fast := r.engineOn(r.client, mongostore.Config{Clock: fastClock}, flow.Options{Queue: "fast"})
@@ -152,6 +157,7 @@ func TestDeadlineThatAChildReportsFirstStaysTheCause(t *testing.T) {
 }
 
 func TestChildThatCompensatesDoesNotInheritTheCancellation(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		var child intWorkflow
 		r.start(func(c *flow.Context, _ int) (int, error) {

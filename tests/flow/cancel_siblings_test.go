@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // besideLongSibling runs branch beside one that stores more checkpoints than a cancellation lets pass.
@@ -32,6 +33,7 @@ func afterCheck(decline error, then call) call {
 }
 
 func TestEarlierCheckpointsOfASiblingDoNotPreventARefund(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	fraud := errors.New("fraud")
 	for name, test := range map[string]struct {
 		chargeFailures int64

@@ -82,6 +82,7 @@ func TestCancelReachesAStepThatNoEngineCanHaveBegun(t *testing.T) {
 
 // In each case the attempt count of an ordinary execution would start at 1 again.
 func TestCancelDoesNotHideAStepThatAnEngineHasBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	loseEngine := map[string]func(f *fixture, operator *flow.Engine){
 		"crash":     func(f *fixture, _ *flow.Engine) { f.clock.Advance(2 * time.Hour) },
 		"interrupt": func(f *fixture, operator *flow.Engine) { interrupt(f, operator, "r") },
@@ -130,6 +131,7 @@ func TestCancelDoesNotHideAStepThatAnEngineHasBegun(t *testing.T) {
 
 // The late claim has read the wake event before its first attempt, and finds no lease when it writes.
 func TestCancelDoesNotHideAStepThatWasBegunAndRequeuedDuringAClaim(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		hang, isHanging, _ := newGate(f)
@@ -176,6 +178,7 @@ func TestCancelDoesNotHideAStepThatWasBegunAndRequeuedDuringAClaim(t *testing.T)
 }
 
 func TestCancelDoesNotHideAStepThatAShutdownCutOff(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, cutsCommit := range []bool{false, true} {
 		t.Run(fmt.Sprint("commit fails: ", cutsCommit), func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
@@ -225,6 +228,7 @@ func TestCancelledRunStoresItsErrorOnce(t *testing.T) {
 }
 
 func TestCancelDoesNotHideAStepThatAnEarlierReleaseMayHaveBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))
 		patchSnapshot(f, e, "run", func(fields map[string]any) { delete(fields, "clean_version") })

@@ -158,6 +158,7 @@ func TestInvalidArgumentsOfChildrenSelectMapAndVersionBlockTheRun(t *testing.T) 
 }
 
 func TestResumeDoesNotContinueAfterAChildWasUndone(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var isDown atomic.Bool
@@ -197,6 +198,7 @@ func TestResumedChildOfACancelledParentIsCancelled(t *testing.T) {
 }
 
 func TestResumeKeepsATimeoutThatHasCancelledAChild(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{LeaseFor: 24 * time.Hour})
@@ -219,6 +221,7 @@ func TestResumeKeepsATimeoutThatHasCancelledAChild(t *testing.T) {
 }
 
 func TestResumeCountsTheTimeoutAgainIfAllChildrenHadFinished(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var isUp atomic.Bool
@@ -272,6 +275,7 @@ func TestStartChildAndWaitReturnStepErrors(t *testing.T) {
 }
 
 func TestResumeKeepsATimeoutThatCancelledAChildWhoseStartHadNoCheckpoint(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var isDown atomic.Bool

@@ -22,7 +22,6 @@ import (
 )
 
 func TestAttachedChildIsCancelledWhenItsParentEnds(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	signal := func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "run", "end", 1, "") }
 	for name, test := range map[string]struct {
 		returns error
@@ -141,6 +140,7 @@ func TestCancelSparesChildrenOfRunChildAndRunsThatReuseAnID(t *testing.T) {
 }
 
 func TestTerminateFindsAChildWhoseStartHasNoCheckpoint(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var undone stepJournal
 		register := func(e *flow.Engine) intWorkflow {

@@ -16,6 +16,7 @@ import (
 )
 
 func TestChildThatAFormerLeaseHolderCreatesCancelsItself(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, afterEnd := range map[string]func(*fixture, *flow.Engine, intWorkflow){
 		"terminated": func(*fixture, *flow.Engine, intWorkflow) {},
 		"deleted":    func(f *fixture, e *flow.Engine, _ intWorkflow) { require.NoError(f.t, e.Delete(f.ctx(), "run")) },
@@ -65,6 +66,7 @@ func isReadOfParent(command bson.Raw) bool {
 }
 
 func TestAttachedChildReadsOnlyItsParentAndOnlyOnce(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{})

@@ -37,7 +37,6 @@ func registerWaitingChild(e *flow.Engine) *flow.Workflow[int, int] {
 }
 
 func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))
@@ -203,6 +202,7 @@ func TestChildThatIsTerminatedInAStepNotifiesItsParent(t *testing.T) {
 }
 
 func TestChildNotifiesItsParentOnlyAfterItsLastGeneration(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := flow.Register(e, "child", func(_ *flow.Context, n int) (int, error) {
@@ -301,6 +301,7 @@ func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 }
 
 func TestParentRecordsTheStartOfAChildThatNotifiedFirst(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		parents, children := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "children"})
 		child := flow.Register(children, "child", func(_ *flow.Context, n int) (int, error) { return 2 * n, nil })

@@ -44,7 +44,6 @@ func TestShutdownLetsAStepFinishAndYieldsBeforeTheNextCall(t *testing.T) {
 
 // The shutdown also resets the event's attempt count, so the next activation looks like the run's first.
 func TestShutdownNeitherCancelsNorFailsARun(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(slow func(context.Context) error) (*flow.Engine, *flow.Workflow[int, int]) {
@@ -114,6 +113,7 @@ func TestStepErrorDuringAShutdownIsNotAnAttempt(t *testing.T) {
 }
 
 func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	declined := errors.New("declined")
 	for name, test := range map[string]struct {
 		outlastsStopTimeout bool

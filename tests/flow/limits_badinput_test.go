@@ -117,6 +117,7 @@ func TestLimitArgumentsAreRejectedBeforeAnyCommand(t *testing.T) {
 }
 
 func TestLimitWithAnInvalidStepTicketBlocksTheRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e, tickets := f.engine(concurrencyOf(1)), invalidTicketsByField()
 		var steps stepJournal
@@ -255,6 +256,7 @@ func startUnderTicketedAncestor(f *fixture, e, leafEngine *flow.Engine, descenda
 }
 
 func TestLimitOfTheRunOrAnAncestorBlocksAStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for descendants, name := range []string{"Run", "Parent", "Grandparent"} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {
@@ -271,6 +273,7 @@ func TestLimitOfTheRunOrAnAncestorBlocksAStep(t *testing.T) {
 }
 
 func TestLimitOfAnAncestorStillBlocksAStepAfterContinueAsNew(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e, hasContinued := f.engine(concurrencyOf(1)), false
 		id := startUnderTicketedAncestor(f, e, e, 1, func(c *flow.Context) error {

@@ -348,6 +348,7 @@ func TestLimitLetsAResumedRunCompensateIfItIsCancelledInTheQueue(t *testing.T) {
 
 // A release without limits makes a queued run due when it cancels or resumes it.
 func TestLimitQueuesARunAgainThatIsDueWithoutItsSlot(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, hasTicket := range map[string]bool{"WaitingTicket": true, "NoTicket": false} {
 		t.Run(name, func(t *testing.T) {
 			withLimits(t, func(t *testing.T, f *fixture) {

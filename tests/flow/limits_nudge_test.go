@@ -113,6 +113,7 @@ func TestLimitThatCannotBeNudgedFailsDrain(t *testing.T) {
 }
 
 func TestLimitNudgeIsFlushedByClose(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, usesTransaction := range map[string]bool{"Immediate": false, "AfterTransaction": true} {
 		t.Run(name, func(t *testing.T) {
 			onReplicaSetWithLimitsSchema(t, func(t *testing.T, f *fixture) {
@@ -196,6 +197,7 @@ func TestLimitNudgeWakesAnEngineOfAnotherStore(t *testing.T) {
 }
 
 func TestLimitNudgeAfterATransactionWakesAnEngineOfAnotherStore(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onReplicaSetWithLimitsSchema(t, func(t *testing.T, f *fixture) {
 		begun, committed := runLimitedEngineWithoutPolls(f), make(chan struct{}, 10)
 		f.client = clientWithCommandHook(f, "update "+limitsCollection, func() { // on a slow machine, the nudge could come first

@@ -130,7 +130,6 @@ func TestLimitEndsARoundAlthoughHigherKeysKeepArriving(t *testing.T) {
 }
 
 func TestLimitServesOtherKeysWhileOneIsFull(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(limitOf(flow.Limit{Total: flow.Quota{Concurrency: 3}, PerKey: flow.Quota{Concurrency: 2}}))

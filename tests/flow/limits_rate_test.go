@@ -80,7 +80,6 @@ func TestLimitRateOfTenAnHourNeedsNoRealWaiting(t *testing.T) {
 }
 
 func TestLimitRatePerKeyCountsEachAttempt(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		starts := map[string]*startTimes{"failing": {}, "other": {}}
 		e := f.engine(limitOf(flow.Limit{PerKey: flow.Quota{Rate: 2, Per: time.Minute}}))

@@ -84,7 +84,6 @@ func TestLimitQuotasDoNotAlternateDuringADeploy(t *testing.T) {
 }
 
 func TestLimitOverridesOutlastADeploy(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		operator := f.engine(concurrencyOf(1)) // the limit is not stored yet
 		setConcurrency(f, operator, 2)
@@ -163,6 +162,7 @@ func testRemovedLimitDrains(f *fixture, opts flow.Options, usesRun bool) {
 }
 
 func TestLimitHasAtMost1000Overrides(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e, closed := f.engine(concurrencyOf(1)), &flow.Quota{Concurrency: -1}
 		f.drain(e)

@@ -33,7 +33,6 @@ func countLimitDocuments(f *fixture, filter bson.M) int {
 }
 
 func TestSplitLimitFreesASlotAtOnceOrByItsSweep(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := splitAtAnySize(f, f.engine(concurrencyOf(1)))

@@ -65,7 +65,6 @@ func TestLimitRunKeepsItsSlotWhileItSleepsAndContinuesAsNew(t *testing.T) {
 }
 
 func TestLimitStepFreesItsSlotDuringABackoff(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))

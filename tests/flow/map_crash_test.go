@@ -76,6 +76,7 @@ func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 }
 
 func TestMapFindsItsLastItemAfterACrashAndADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		items := func(all ...call) call {
@@ -146,6 +147,7 @@ func chargeUntilShipped(steps *stepJournal, i int, during ...func()) call {
 }
 
 func TestCrashAfterAMapWhoseLastItemMakesNoCallHidesNoStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		code := func(duringCharge func()) call {
@@ -162,6 +164,7 @@ func TestCrashAfterAMapWhoseLastItemMakesNoCallHidesNoStep(t *testing.T) {
 }
 
 func TestRollbackOfARaisedLimitAfterACrashHidesNoStepFromCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := startCall(f, chargeAll(&steps, 1))
@@ -182,6 +185,7 @@ func chargeAll(steps *stepJournal, limit int, during ...func()) call {
 }
 
 func TestLowerLimitOfAMapAfterACrashHidesNoStepFromCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 

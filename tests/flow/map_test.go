@@ -194,6 +194,7 @@ func TestResumeContinuesAMapWithItsRemainingItems(t *testing.T) {
 }
 
 func TestCancelLetsAMapThatADeployPutBeforeAStoredResultFinish(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		f.drain(startCall(f, steps.order(waitFor("shipped"))))
@@ -235,6 +236,7 @@ func TestMapNestsAndBlocksTheRunAfterAPanic(t *testing.T) {
 }
 
 func TestMapWithALowerLimitReportsItsBegunItems(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps, seen stepJournal
 		version := func(limit int) func(*flow.Context) (int, error) {
@@ -286,6 +288,7 @@ func TestMapBeginsNoItemIfAFailureArrivesTogetherWithSuccesses(t *testing.T) {
 
 // An item with two branches has left its history in one, and is still replaying in the other.
 func TestMapWithBranchesBeginsNoItemAfterCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e, _ := startFunc(f, func(c *flow.Context) ([]int, error) {
@@ -308,6 +311,7 @@ func TestMapWithBranchesBeginsNoItemAfterCancel(t *testing.T) {
 }
 
 func TestResumedMapBeginsNoItemAfterCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var paid stepJournal
 		var isUp atomic.Bool

@@ -237,6 +237,7 @@ func TestTransactionThatSignalsItsOwnRunDoesNotDeadlockWithASave(t *testing.T) {
 
 // The first branch shows when the engine has stopped the waiting branches, because of the stuck step.
 func TestBranchesContinueAfterASiblingWasStuck(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, test := range map[string]struct {
 		wait       call
 		staysStuck bool

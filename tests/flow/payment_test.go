@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // handWrittenOrder undoes its own payment.
@@ -48,6 +49,7 @@ func TestPaymentThatADeployHidesIsReported(t *testing.T) {
 }
 
 func TestHiddenPaymentIsReportedByARunThatUndoesActions(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.begin(s.charge("a"), s.handWrittenOrder)
 		s.deploy(rejectOrder)
@@ -64,6 +66,7 @@ func TestHiddenPaymentIsReportedByARunThatUndoesActions(t *testing.T) {
 }
 
 func TestResumedRunThatReachesItsPaymentIsNoLongerReported(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.loseReplies("pay")
 		s.begin(s.handWrittenOrder)
@@ -86,6 +89,7 @@ func TestResumedRunThatReachesItsPaymentIsNoLongerReported(t *testing.T) {
 
 func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, guessed := range []string{"ship", "quote"} {
 		t.Run(guessed, func(t *testing.T) {
 			withSaga(t, func(_ *testing.T, s *saga) {
@@ -116,6 +120,7 @@ func TestCancelledRunDoesNotPayOnAGuess(t *testing.T) {
 }
 
 func TestBlockedPaymentThatACrashedProcessBeganFinishesOnceTheCallsAreRestored(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(t *testing.T, s *saga) {
 		order := inOrder(s.payment("pay"), s.ifChecked("ship"))
 		s.beginAndFreezeIn("pay", s.step("ask"), order)
@@ -131,6 +136,7 @@ func TestBlockedPaymentThatACrashedProcessBeganFinishesOnceTheCallsAreRestored(t
 }
 
 func TestRefundAfterAnExtraCallIsNotBlocked(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.step("removed"), s.handWrittenOrder)
 		s.deploy(s.payment("pay"), s.ifChecked("fraud", s.payment("pay back"), rejectOrder), awaitParcel)
@@ -140,6 +146,7 @@ func TestRefundAfterAnExtraCallIsNotBlocked(t *testing.T) {
 }
 
 func TestRefundAfterACancellationIsNoExtraCall(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
 		s.begin(s.step("removed"), s.handWrittenOrder)
 		s.deploy(s.ifChecked("added"), s.handWrittenOrder)

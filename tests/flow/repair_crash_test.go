@@ -116,6 +116,7 @@ type repairCrashCase struct {
 }
 
 func TestRewindIsAtomicWithACrashAtEachWrite(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	repairCrashAtEachWrite(t, repairCrashCase{
 		call:        func(ctx context.Context, e *flow.Engine) error { return e.Rewind(ctx, "r", "step tax") },
 		checkpoints: 2,
@@ -133,6 +134,7 @@ func TestRewindIsAtomicWithACrashAtEachWrite(t *testing.T) {
 }
 
 func TestResolveStepIsAtomicWithACrashAtEachWrite(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	repairCrashAtEachWrite(t, repairCrashCase{
 		call: func(ctx context.Context, e *flow.Engine) error {
 			return e.ResolveStep(ctx, "r", "step charge", "paid", nil)
@@ -146,7 +148,6 @@ func TestResolveStepIsAtomicWithACrashAtEachWrite(t *testing.T) {
 }
 
 func repairCrashAtEachWrite(t *testing.T, c repairCrashCase) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	t.Parallel()
 	for name, repeats := range map[string]bool{"repeated": true, "not repeated": false} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,6 @@ func requireEachBugBlocks(f *fixture, bugs map[string]blockingBug) *flow.Engine 
 }
 
 func TestBugBlocksRunUntilDeployFixesIt(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const misuse = "a Context was used inside a step, in another branch or concurrently"
 		bugs := map[string]blockingBug{
@@ -193,6 +192,7 @@ func TestBadDeployKeepsDeadlinesAndAttempts(t *testing.T) {
 }
 
 func TestBlockedRunIsNotWokenByExpiredDeadline(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return flow.WaitForSignal[int](c, "approval", time.Millisecond) })
 		f.drain(e)

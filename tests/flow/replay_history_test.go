@@ -22,6 +22,7 @@ func storeCachedHistory(c *flow.Context) error {
 }
 
 func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	stepFilter := func(name string) bson.M { return bson.M{"_id.name": "step " + name} }
 	for name, test := range map[string]struct {
 		change func(f *fixture, first bson.D) error

@@ -112,7 +112,6 @@ func TestStartIsIdempotentAndFirstInputWins(t *testing.T) {
 }
 
 func TestIdempotencyKeyIdentifiesStepRunAndGeneration(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, keys := f.engine(flow.Options{Workers: 1}), map[string]int{}
 		failOnce := func(ctx context.Context) error {

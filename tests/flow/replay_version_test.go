@@ -70,6 +70,7 @@ func TestOlderCodeDoesNotContinueANewerRun(t *testing.T) {
 }
 
 func TestVersionDoesNotLetCancelSkipAStepThatOlderCodeHasBegun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		crashed := newFreezingProcess(f)
@@ -85,6 +86,7 @@ func TestVersionDoesNotLetCancelSkipAStepThatOlderCodeHasBegun(t *testing.T) {
 }
 
 func TestVersionZeroKeepsAReplacedFirstStepAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		crashed := newFreezingProcess(f)
@@ -99,6 +101,7 @@ func TestVersionZeroKeepsAReplacedFirstStepAfterACrash(t *testing.T) {
 }
 
 func TestNewRunKeepsTheCurrentVersionAfterACrashBeforeItsFirstCheckpoint(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		crashed, order := newFreezingProcess(f), versioned(1, steps.step("check"), steps.step("charge"))

@@ -25,7 +25,6 @@ type waitingJob struct {
 }
 
 func withWaitingJob(t *testing.T, test func(t *testing.T, f *fixture, j *waitingJob)) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		j := &waitingJob{Engine: f.engine(concurrencyOf(1))}
 		j.job = registerProcedure(j.Engine, "job", func(c *flow.Context) error { return j.code(c) })
@@ -77,6 +76,7 @@ func sleepsInMap(limit int) call {
 }
 
 func TestCheckReplayNamesEachChangedWait(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withWaitingJob(t, func(t *testing.T, f *fixture, j *waitingJob) {
 		trial, other := sleepFor("trial", 30*24*time.Hour), sleepFor("other", time.Hour)
 		for id, test := range map[string]struct {
@@ -113,6 +113,7 @@ func TestCheckReplayNamesEachChangedWait(t *testing.T) {
 }
 
 func TestCheckReplayAcceptsUnchangedCodeInEachState(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withWaitingJob(t, func(t *testing.T, f *fixture, j *waitingJob) {
 		retries := func(c *flow.Context) error {
 			return flow.Do(c, "retry", failTimes(1), flow.StepOptions{Backoff: constantBackoff(time.Hour)})
@@ -145,6 +146,7 @@ func TestCheckReplayAcceptsUnchangedCodeInEachState(t *testing.T) {
 }
 
 func TestCheckReplayAcceptsAMapWhoseLimitWasLowered(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withWaitingJob(t, func(t *testing.T, f *fixture, j *waitingJob) {
 		j.suspend(f, "run", sleepsInMap(3))
 		j.code = sleepsInMap(1)
@@ -156,6 +158,7 @@ func TestCheckReplayAcceptsAMapWhoseLimitWasLowered(t *testing.T) {
 
 // A child and a former lease holder both insert checkpoints without a commit of the run. The test undoes the commit instead.
 func TestCheckReplayAcceptsACheckpointThatTheRunHasNotSeen(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withWaitingJob(t, func(t *testing.T, f *fixture, j *waitingJob) {
 		var many []call // their names do not fit the run's ActivePath
 		for i := range 6 {

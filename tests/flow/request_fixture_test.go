@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // askedRun is the run "r", and an engine that has no workflows and only asks.
@@ -21,7 +20,6 @@ type intFunc = func(*flow.Context, int) (int, error)
 
 func withAskedRun(t *testing.T, test func(t *testing.T, r *askedRun)) {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) { test(t, &askedRun{fixture: f, caller: f.engine(flow.Options{})}) })
 }
 

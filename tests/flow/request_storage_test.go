@@ -67,6 +67,7 @@ func askUntilStored(ctx context.Context, e *flow.Engine, key string, payload any
 }
 
 func TestRunKeeps100RepliesAndThoseOfTheLastMinute(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(addForever)
 		for i := 1; i <= 102; i++ {
@@ -96,6 +97,7 @@ func replyAtLength(c *flow.Context, _ int) (_ int, err error) {
 }
 
 func TestRunKeepsOneMiBOfReplies(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(replyAtLength)
 		for i := range 17 {
@@ -110,6 +112,7 @@ func TestRunKeepsOneMiBOfReplies(t *testing.T) {
 
 // The members in this test pin docs/storage-format.md. The run no longer remembers their keys in any other way.
 func TestStoredRequestsDeduplicateAndAreLimited(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(addForever)
 		const at = "2024-01-01T00:00:00Z"
@@ -135,6 +138,7 @@ func TestStoredRequestsDeduplicateAndAreLimited(t *testing.T) {
 }
 
 func TestCodecCoversStateAndReplies(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.caller = engineWithCodec(r.fixture, newSealingCodec(t, 1))
 		r.deployOn(r.caller, func(c *flow.Context, _ int) (int, error) {
@@ -154,6 +158,7 @@ func TestCodecCoversStateAndReplies(t *testing.T) {
 }
 
 func TestRequestAfter10000Checkpoints(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(addForever)
 		generation, err := bson.ObjectIDFromHex(fmt.Sprint(snapshotFields(r.fixture, r.e, "r")["generation"]))

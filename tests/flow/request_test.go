@@ -123,6 +123,7 @@ func TestRequestWaitsWhileItsRunIsQueued(t *testing.T) {
 }
 
 func TestRejectedRequestIsNotAppliedAfterADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, _ int) (int, error) { return 0, flow.Answer(c, "add", 0, strings.ToUpper) })
 		done := r.askAside(r.ctx(), "a", 5)
@@ -140,6 +141,7 @@ func TestRejectedRequestIsNotAppliedAfterADeploy(t *testing.T) {
 }
 
 func TestReplyThatCannotBeStoredIsReportedAndTheRunContinues(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		replies := []any{math.NaN(), strings.Repeat("x", 64<<10-1), strings.Repeat("x", 64<<10-2), nil}
 		r.start(func(c *flow.Context, _ int) (int, error) {
@@ -182,6 +184,7 @@ func TestResumeAnswersARequestThatAFailedRunLeftUnread(t *testing.T) {
 }
 
 func TestRunThatStartsOverAnswersOnlyTheRequestsThatItInherits(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, _ int) (int, error) {
 			if c.ChildID("first") == "r/first" {
@@ -203,6 +206,7 @@ func TestRunThatStartsOverAnswersOnlyTheRequestsThatItInherits(t *testing.T) {
 
 func TestRequestThatWaitForSignalHasTaken(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, end := range map[string]error{"return": nil, "ContinueAsNew": flow.ContinueAsNew(0), "deploy": nil} {
 		t.Run(name, func(t *testing.T) {
 			withAskedRun(t, func(t *testing.T, r *askedRun) {
@@ -267,6 +271,7 @@ func TestFormerLeaseHolderCannotReplaceAReplyOrTheState(t *testing.T) {
 }
 
 func TestOneDeadlineOverSeveralAnswersLosesNoRequestInAnOutage(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, count int) (_ int, err error) {
 			for deadline := flow.Now(c, "opened").Add(time.Hour); err == nil; {

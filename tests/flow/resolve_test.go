@@ -36,6 +36,7 @@ func TestResolveStepEndsARefundThatRetriesForever(t *testing.T) {
 }
 
 func TestResolveStepAfterARewindReplacesTheResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	type resultCase struct {
 		result any
 		effect string

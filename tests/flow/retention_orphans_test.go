@@ -46,6 +46,7 @@ func TestPurgeOfAQueueDeletesTheCheckpointsAtOnce(t *testing.T) {
 }
 
 func TestPurgeKeepsTheCheckpointsOfARunThatChangesMeanwhile(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerStepThenSleep(e, new(stepJournal))
@@ -67,6 +68,7 @@ func TestPurgeKeepsTheCheckpointsOfARunThatChangesMeanwhile(t *testing.T) {
 }
 
 func TestNoDamagedSnapshotLosesCheckpointsOrStopsTheCleanup(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		snapshots := map[string]any{
 			"number": 7, "binary": []byte("{}"), "null": nil, "no generation": "{}", "wrong type": `{"generation":7}`, "not UTF-8": "{\xff",
@@ -105,6 +107,7 @@ func ageBeyondTheMark(f *fixture, e *flow.Engine) {
 
 func TestFullScanFindsOrphansBehindTheMark(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	// An engine that only restarts must not postpone the full scan, and one with a longer Retention must not narrow it.
 	for name, opts := range map[string]flow.Options{"SameRetention": {Retention: time.Hour}, "LongerRetention": {}} {
 		t.Run(name, func(t *testing.T) {
@@ -130,6 +133,7 @@ func TestFullScanFindsOrphansBehindTheMark(t *testing.T) {
 
 func TestFailedDeleteOfCheckpointsBehindTheMarkIsRetriedWithinAnHour(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, remove := range map[string]func(*fixture, *flow.Engine){
 		"Delete": func(f *fixture, e *flow.Engine) {
 			require.NoError(f.t, e.Terminate(f.ctx(), "r", ""))
@@ -171,6 +175,7 @@ func TestFailedDeleteOfCheckpointsBehindTheMarkIsRetriedWithinAnHour(t *testing.
 }
 
 func TestMarkDoesNotPassARunThatCouldNotBeLoaded(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, proxy := engineBehindProxy(f, flow.Options{Retention: time.Hour})
 		start(f, registerStepThenSleep(e, new(stepJournal)), "r", 1000*time.Hour)
@@ -198,6 +203,7 @@ func TestMarkDoesNotPassARunThatCouldNotBeLoaded(t *testing.T) {
 }
 
 func TestDamagedOrFutureScanRecordIsReplaced(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		now, opts := f.clock.Now(), flow.Options{Retention: time.Hour}
 		old, future := now.Add(-2*time.Hour), now.AddDate(1, 0, 0)

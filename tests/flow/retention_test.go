@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // countStoredCheckpoints counts the checkpoints of all generations of a run, even if the run is gone.
@@ -140,6 +141,7 @@ func TestRunIsDeletedBeforeItsCheckpoints(t *testing.T) {
 }
 
 func TestRetentionKeepsTheCheckpointsOfAnUnreadableRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := registerStepThenSleep(e, new(stepJournal))
@@ -173,6 +175,7 @@ func insertOrphanedCheckpoints(f *fixture, id string, began time.Time, count int
 }
 
 func TestRetentionFindsOrphanedCheckpointsBeyondTheFirstPage(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		start(f, registerStepThenSleep(e, new(stepJournal)), "live", 1000*time.Hour)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestRewindKeepsAnExceptedActionOpenForItsUndo(t *testing.T) {
@@ -34,6 +36,7 @@ func TestRewindRefusesToDropAKeep(t *testing.T) {
 }
 
 func TestRewindRefusesARunThatHasDecidedToUndo(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.loseReplies("refund x")
 		s.begin(s.charge("x"), s.step("a"), rejectOrder)
@@ -47,6 +50,7 @@ func TestRewindRefusesARunThatHasDecidedToUndo(t *testing.T) {
 }
 
 func TestRewindRefusesATerminatedRunWithAnOpenAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("x"), s.step("a"), awaitParcel)
 		require.NoError(t, s.e.Terminate(s.ctx(), "r", "stuck"))
@@ -55,6 +59,7 @@ func TestRewindRefusesATerminatedRunWithAnOpenAction(t *testing.T) {
 }
 
 func TestRewindRefusesAnActionWithoutAnOutcome(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.loseReplies("charge x")
 		s.begin(s.step("a"), s.charge("x"))
@@ -68,6 +73,7 @@ func TestRewindRefusesAnActionWithoutAnOutcome(t *testing.T) {
 }
 
 func TestRewindRepeatsAFailedAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]string{"ToItsStep": "step x", "ToItsRecord": "action x"}, func(_ *testing.T, s *rewindSaga, from string) {
 		s.decline("charge x")
 		s.begin(s.charge("x"), rejectOrder)
@@ -79,6 +85,7 @@ func TestRewindRepeatsAFailedAction(t *testing.T) {
 }
 
 func TestRewindOpensTheActionsThatSuccessHadKept(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.begin(s.charge("x"), s.request("ship"))
 		s.rewind("step ship")
@@ -89,6 +96,7 @@ func TestRewindOpensTheActionsThatSuccessHadKept(t *testing.T) {
 }
 
 func TestRewindToAResolvedActionBlocksUntilItIsResolvedAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.loseReplies("charge x")
 		s.begin(s.charge("x"), awaitParcel)

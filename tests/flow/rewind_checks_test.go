@@ -7,9 +7,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestRewindRefusesToPassACancellationThatAWaitForAChildHasReceived(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		var waiter *flow.Workflow[int, int]
 		var child *flow.Child[int]
@@ -25,6 +27,7 @@ func TestRewindRefusesToPassACancellationThatAWaitForAChildHasReceived(t *testin
 }
 
 func TestRewindRefusesToPassACancellationThatAMapHasReceived(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.loseReplies("x")
 		s.begin(s.step("a"), s.orRefund(func(c *flow.Context) error {
@@ -43,6 +46,7 @@ func TestRewindRefusesToPassACancellationThatAMapHasReceived(t *testing.T) {
 }
 
 func TestRewindReplacesAResolvedResultThatPrecedesACancellation(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.loseReplies("pay")
 		s.begin(s.payment("pay"), s.orRefund(awaitParcel))
@@ -60,6 +64,7 @@ func TestRewindReplacesAResolvedResultThatPrecedesACancellation(t *testing.T) {
 }
 
 func TestRewindKeepsAnItemOnlyWithItsMap(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), func(c *flow.Context) error {
 			_, err := flow.Map(c, "m", []string{"x"}, 1, func(c *flow.Context, _ int, item string) (int, error) {
@@ -74,6 +79,7 @@ func TestRewindKeepsAnItemOnlyWithItsMap(t *testing.T) {
 }
 
 func TestRewindOfACancelledRunCannotGoBackStepByStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.begin(func(c *flow.Context) error { _ = awaitParcel(c); return nil }, s.step("a"), s.step("b"))
 		s.cancel()
@@ -83,6 +89,7 @@ func TestRewindOfACancelledRunCannotGoBackStepByStep(t *testing.T) {
 }
 
 func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.loseReplies("y")
 		s.begin(func(c *flow.Context) error {
@@ -101,6 +108,7 @@ func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
 }
 
 func TestRewindRefusesToKeepAResolvedItemOfAnEarlierRelease(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.loseReplies("y")
 		s.begin(func(c *flow.Context) error {
@@ -118,6 +126,7 @@ func TestRewindRefusesToKeepAResolvedItemOfAnEarlierRelease(t *testing.T) {
 }
 
 func TestRewindToAResumedAndResolvedStepCanBeRepeated(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.decline("a")
 		s.begin(s.request("a"))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // child returns a call of RunChild. Its workflow has the name id, and is registered on e.
@@ -46,6 +47,7 @@ func TestRewindDeletesDroppedDescendantsInAnyQueue(t *testing.T) {
 }
 
 func TestRewindRefusesAnUnfinishedDescendantInAnyQueue(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		e, gpu := s.newEngine(), s.engine(flow.Options{Queue: "gpu"})
 		s.beginOn(e, s.step("a"), s.child(e, "c", s.child(gpu, "g")))
@@ -60,6 +62,7 @@ func TestRewindRefusesAnUnfinishedDescendantInAnyQueue(t *testing.T) {
 }
 
 func TestRewindRefusesATerminatedDescendantThatIsStillInAStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]bool{"FirstAttempt": false, "Resumed": true}, func(t *testing.T, s *rewindSaga, isResumed bool) {
 		e, gpu := s.newEngine(), s.engine(flow.Options{Queue: "gpu"})
 		pass, reached, open := newGate(s.fixture)
@@ -89,6 +92,7 @@ func TestRewindRefusesATerminatedDescendantThatIsStillInAStep(t *testing.T) {
 }
 
 func TestRewindKeepsTheResultOfAChildThatFinishedAfterTheTarget(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]bool{"Reported": true, "NotYetReported": false}, func(t *testing.T, s *rewindSaga, isReported bool) {
 		e := s.newEngine()
 		s.beginOn(e, awaitsChild(registerProcedure(e, "c", inOrder(waitFor("end"), s.step("x"))), "c", s.step("a")))
@@ -106,6 +110,7 @@ func TestRewindKeepsTheResultOfAChildThatFinishedAfterTheTarget(t *testing.T) {
 }
 
 func TestRewindLetsResumeRetryAKeptChildThatHadFailed(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]string{"Parent": "r", "Child": "c"}, func(t *testing.T, s *rewindSaga, resumed string) {
 		e := s.newEngine()
 		s.decline("y")
@@ -126,6 +131,7 @@ func TestRewindLetsResumeRetryAKeptChildThatHadFailed(t *testing.T) {
 }
 
 func TestRewindRefusesAChildsResultAndAFinishedChild(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
 		s.beginOn(e, s.child(e, "c", s.step("a")))
@@ -140,6 +146,7 @@ func TestRewindRefusesAChildsResultAndAFinishedChild(t *testing.T) {
 }
 
 func TestRewindAndResolveOfAnUnfinishedChildReachItsParent(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, rewindAndResolve, func(t *testing.T, s *rewindSaga, repair rewindOrResolve) {
 		s.loseReplies("b")
 		s.deploy(s.step("a"), s.request("b"))
@@ -154,6 +161,7 @@ func TestRewindAndResolveOfAnUnfinishedChildReachItsParent(t *testing.T) {
 }
 
 func TestRewindRefusesToDropAChildThatMayHaveHadAnAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	type childCase struct {
 		reason string
 		begin  func(s *rewindSaga, e *flow.Engine)

@@ -10,7 +10,6 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runquery"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // rewindSaga adds an operator, whose engine has no workflows, to the run "r" of a saga.
@@ -23,14 +22,12 @@ func rewindSagaOn(f *fixture) *rewindSaga { return &rewindSaga{newSaga(f), f.eng
 
 func rewindTest(t *testing.T, test func(t *testing.T, s *rewindSaga)) {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) { test(t, rewindSagaOn(f)) })
 }
 
 // rewindCases calls rewindTest for each case.
 func rewindCases[T any](t *testing.T, cases map[string]T, test func(t *testing.T, s *rewindSaga, tc T)) {
 	t.Helper()
-	mongotest.SkipIfShort(t, "sends many commands")
 	t.Parallel()
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) { rewindTest(t, func(t *testing.T, s *rewindSaga) { test(t, s, tc) }) })

@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // rewindOrResolve is a repair of a run that beginRetrying has started.
@@ -33,6 +34,7 @@ func (s *rewindSaga) beginRetrying(then ...call) {
 }
 
 func TestRewindAndResolveCheckTheRunAndTheContext(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, rewindAndResolve, func(t *testing.T, s *rewindSaga, repair rewindOrResolve) {
 		s.beginRetrying()
 		session, err := s.client.StartSession()
@@ -56,6 +58,7 @@ func TestRewindAndResolveCheckTheRunAndTheContext(t *testing.T) {
 }
 
 func TestRewindReopensATerminatedRunOnlyIfItIsPaused(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.beginRetrying()
 		require.NoError(t, s.e.Terminate(s.ctx(), "r", "by mistake"))
@@ -67,6 +70,7 @@ func TestRewindReopensATerminatedRunOnlyIfItIsPaused(t *testing.T) {
 }
 
 func TestRewindAndResolveWaitForTheEndOfARevokedLease(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, rewindAndResolve, func(t *testing.T, s *rewindSaga, repair rewindOrResolve) {
 		s.beginRetrying()
 		pass, reached, open := newGate(s.fixture)
@@ -107,6 +111,7 @@ func TestRewindAndResolveKeepASignalThatRacesTheCommit(t *testing.T) {
 }
 
 func TestRewindAndResolveRefuseARunWhosePauseEndsBeforeTheCommit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, rewindAndResolve, func(_ *testing.T, s *rewindSaga, repair rewindOrResolve) {
 		s.beginRetrying()
 		s.pause("r")
@@ -119,6 +124,7 @@ func TestRewindAndResolveRefuseARunWhosePauseEndsBeforeTheCommit(t *testing.T) {
 }
 
 func TestRewindRefusesARunThatKeepsChanging(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), s.step("b"), awaitParcel)
 		s.hookOperator("find flow_checkpoints", func() { s.expectNoError(s.e.Signal(s.ctx(), "r", "noise", 0, "")) })
@@ -131,6 +137,7 @@ func TestRewindRefusesARunThatKeepsChanging(t *testing.T) {
 }
 
 func TestRewindDatesItsGenerationAheadOfTheScanForOrphans(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), s.step("b"))
 		s.rewind("step b")
@@ -158,6 +165,7 @@ func TestRewindIsNotUndoneByAStalledHolder(t *testing.T) {
 }
 
 func TestRewindAndResolveContinueADeadLetteredRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, rewindAndResolve, func(t *testing.T, s *rewindSaga, repair rewindOrResolve) {
 		s.beginRetrying()
 		require.NoError(t, s.operator.Resume(s.ctx(), "r"))
@@ -183,6 +191,7 @@ func TestRewindAndResolveContinueADeadLetteredRun(t *testing.T) {
 }
 
 func TestRewindKeepsTheMarkOfTheFirstCheckpointAfterACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		isRecovered := func(cp flow.Checkpoint) bool { return cp.Recovered }
 		calls := []call{s.step("a"), s.request("b"), s.step("c"), sleepFor("nap", time.Hour), s.step("d")}

@@ -71,6 +71,7 @@ func TestRewindPreviewListsEveryEffectAndWritesNothing(t *testing.T) {
 }
 
 func TestRewindPreviewMarksOnlyConcurrentBranches(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		late := func(name string) call { return inOrder(sleepFor(name, time.Hour), s.step(name)) }
 		branches := make([]call, 11) // the number of branch 1 is a prefix of that of branch 10
@@ -90,6 +91,7 @@ func TestRewindPreviewMarksOnlyConcurrentBranches(t *testing.T) {
 }
 
 func TestRewindPreviewListsAKeptChildThatHasFailed(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
 		s.beginOn(e, awaitsChild(registerProcedure(e, "c", rejectOrder), "c", s.step("a")))
@@ -98,6 +100,7 @@ func TestRewindPreviewListsAKeptChildThatHasFailed(t *testing.T) {
 }
 
 func TestRewindPreviewAccompaniesARefusalThatAnExceptionAvoids(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), s.charge("x"))
 		s.pause("r")
@@ -133,6 +136,7 @@ func TestRewindRefusesTheTokenOfAnOutdatedPreview(t *testing.T) {
 }
 
 func TestRewindPreviewMarksAResolvedStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.beginRetrying()
 		s.resolve("step b", nil, nil)

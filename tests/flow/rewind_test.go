@@ -108,6 +108,7 @@ func TestRewindDropsLaterCheckpointsOfOtherBranches(t *testing.T) {
 }
 
 func TestRewindDropsTheCallsAfterACheckpointOfAnotherProcess(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		pass, reached, open := newGate(s.fixture)
 		s.deployOn(s.engineThatStalls(), s.step("a"), func(c *flow.Context) error { return s.effects.do(c, "b", pass) }, s.step("c"))
@@ -134,6 +135,7 @@ func TestRewindDropsTheCallsAfterACheckpointOfAnotherProcess(t *testing.T) {
 }
 
 func TestRewindExceptionCoversAStepsRetries(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]string{"FirstName": "step b", "LatestName": "retry 1 b"}, func(t *testing.T, s *rewindSaga, name string) {
 		s.decline("b")
 		s.begin(s.step("a"), s.request("b"))
@@ -148,6 +150,7 @@ func TestRewindExceptionCoversAStepsRetries(t *testing.T) {
 }
 
 func TestRewindKeepsTheInputAndChildIDsAfterContinueAsNew(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.e = s.newEngine()
 		run := start(s.fixture, flow.Register(s.e, "w", func(c *flow.Context, n int) (string, error) {
@@ -166,6 +169,7 @@ func TestRewindKeepsTheInputAndChildIDsAfterContinueAsNew(t *testing.T) {
 }
 
 func TestRewindKeepsTheStateOfAKeptMap(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	type mapCase struct {
 		from    string
 		effects []string
@@ -190,6 +194,7 @@ func TestRewindKeepsTheStateOfAKeptMap(t *testing.T) {
 }
 
 func TestRewindKeepsACancellationAndForgetsADroppedRefund(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		var causes stepJournal
 		s.begin(s.payment("pay"), func(c *flow.Context) error {
@@ -211,6 +216,7 @@ func TestRewindKeepsACancellationAndForgetsADroppedRefund(t *testing.T) {
 }
 
 func TestRewindAndCancelRefundAnExceptedPayment(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	cases := map[string]string{"PreviousStep": "step b", "EarlierStep": "step a", "Sleep": "sleep nap", "StepBeforeASleep": "step first"}
 	rewindCases(t, cases, func(t *testing.T, s *rewindSaga, from string) {
 		s.begin(s.step("first"), sleepFor("nap", time.Hour), s.step("a"), s.step("b"), s.payment("pay"), s.orRefund(awaitParcel))
@@ -225,6 +231,7 @@ func TestRewindAndCancelRefundAnExceptedPayment(t *testing.T) {
 }
 
 func TestRewindAndCancelRefundAnExceptedPaymentBehindACheck(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindCases(t, map[string]func(*rewindSaga){
 		"ToAStep":    func(s *rewindSaga) { s.rewind("step a", "step pay") },
 		"ToASleep":   func(s *rewindSaga) { s.rewind("sleep nap", "step pay") },
@@ -242,6 +249,7 @@ func TestRewindAndCancelRefundAnExceptedPaymentBehindACheck(t *testing.T) {
 }
 
 func TestRewindDoesNotExecuteAStepThatACancellationHasSkipped(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.deploy(s.orRefund(s.step("ship")))
 		start(s.fixture, s.w, "r", 0)
@@ -277,6 +285,7 @@ func TestRewindQueuesARunAgainAndItsCancellationStillRefunds(t *testing.T) {
 }
 
 func TestRewindDiscardsTheItemsOfDroppedSteps(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	says := func(step, text string) call { return func(c *flow.Context) error { return say(c, step, text) } }
 	type streamCase struct {
 		then func(s *rewindSaga)
@@ -299,6 +308,7 @@ func TestRewindDiscardsTheItemsOfDroppedSteps(t *testing.T) {
 }
 
 func TestRewindDiscardsTheItemsOfADroppedStepThatIsThenCancelled(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	says := func(step, text string) call { return func(c *flow.Context) error { return say(c, step, text) } }
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(says("a", "old"), says("b", "old"))
@@ -312,6 +322,7 @@ func TestRewindDiscardsTheItemsOfADroppedStepThatIsThenCancelled(t *testing.T) {
 }
 
 func TestRewindIsNoRepeatOnceTheRunHasFinished(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"))
 		s.rewind("step a")
@@ -321,6 +332,7 @@ func TestRewindIsNoRepeatOnceTheRunHasFinished(t *testing.T) {
 }
 
 func TestRewindRefusesToKeepAChildWhoseResultIsLost(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		var child *flow.Workflow[int, int]
 		s.deploy(func(c *flow.Context) error { _, err := flow.StartChild(c, child, "child", 0); return err }, s.step("a"), awaitParcel)

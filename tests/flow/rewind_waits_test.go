@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestRewindReturnsDroppedSignalsInOrder(t *testing.T) {
@@ -37,6 +38,7 @@ func TestRewindReturnsDroppedSignalsInOrder(t *testing.T) {
 }
 
 func TestRewindReturnsASignalOnceThatACrashedProcessHasTaken(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		p := newFreezingProcess(s.fixture)
 		s.deployOn(p.Engine, s.step("a"), s.echo, func(c *flow.Context) error { return stepThatCalls(c, "crash", p.freeze) })
@@ -49,6 +51,7 @@ func TestRewindReturnsASignalOnceThatACrashedProcessHasTaken(t *testing.T) {
 }
 
 func TestRewindRejectsMoreSignalsThanARunCanHold(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		take := func(c *flow.Context) error { _, err := flow.WaitForSignal[string](c, "part", 0); return err }
 		s.begin(s.step("a"), take, take, take, take, take)
@@ -64,6 +67,7 @@ func TestRewindRejectsMoreSignalsThanARunCanHold(t *testing.T) {
 }
 
 func TestRewindRestartsAPendingWaitUnlessItIsExcepted(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	selects := func(c *flow.Context) error {
 		_, err := flow.Select(c, "s", parcelTimeout, flow.OnSignal[int]("x"))
 		return err
@@ -93,6 +97,7 @@ func TestRewindRestartsAPendingWaitUnlessItIsExcepted(t *testing.T) {
 }
 
 func TestRewindRepeatsASleepButNotAPastSleepUntil(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		noon := s.clock.Now().Add(time.Hour)
 		s.begin(func(c *flow.Context) error { return flow.SleepUntil(c, "noon", noon) }, s.step("a"), sleepFor("nap", time.Hour))
@@ -108,6 +113,7 @@ func TestRewindRepeatsASleepButNotAPastSleepUntil(t *testing.T) {
 }
 
 func TestRewindRestartsTheTimeout(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	cases := map[string]time.Duration{"BeforeTheDeadline": 30 * time.Minute, "PausedPastTheDeadline": 2 * time.Hour}
 	rewindCases(t, cases, func(t *testing.T, s *rewindSaga, pause time.Duration) {
 		s.deploy(s.step("a"), awaitParcel)
@@ -126,6 +132,7 @@ func TestRewindRestartsTheTimeout(t *testing.T) {
 }
 
 func TestRewindClearsTheStateAndKeepsTheReplies(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		r := &askedRun{fixture: s.fixture, caller: s.operator}
 		var base atomic.Int64

@@ -10,6 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestDeleteRemovesOnlyAFinishedRunAndItsCheckpoints(t *testing.T) {
@@ -48,6 +49,7 @@ func TestDeleteWaitsUntilAChildHasNotifiedItsParent(t *testing.T) {
 }
 
 func TestIDIsReusableAfterACrashInDelete(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var keys stepJournal
 		e := f.engine(flow.Options{Retention: time.Hour})

@@ -46,7 +46,6 @@ func (f *fixture) requireFailing(e *flow.Engine, retrying int, failing ...string
 }
 
 func TestStepCountsAsFailingAfterStuckAfterAndDuringItsRetries(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, observer := f.engine(flow.Options{LeaseFor: time.Hour}), f.engine(flow.Options{StuckAfter: time.Hour})
 		pass, reached, open := newGate(f)
@@ -320,7 +319,6 @@ func TestDescribeShowsSlowStepsInProgressWithoutACommit(t *testing.T) {
 }
 
 func TestOnFinishReportsEachEndOnceAndSurvivesAPanic(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var ends stepJournal
 		e := f.engine(flow.Options{OnFinish: func(r flow.FinishedRun) {

@@ -101,6 +101,7 @@ func TestRerunRejectsChildrenAndRunsOfOtherWorkflows(t *testing.T) {
 }
 
 func TestLimitHoldsWhenATerminatedRunIsRerunDuringItsStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var running overlap
 		pass, reached, open := newGate(f)
@@ -153,6 +154,7 @@ func TestSignalThatArrivesDuringTheLastStepIsHandled(t *testing.T) {
 }
 
 func TestFunctionThatNeverReadsTheSignalDoesNotLoop(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -172,6 +174,7 @@ func TestFunctionThatNeverReadsTheSignalDoesNotLoop(t *testing.T) {
 }
 
 func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, test := range map[string]struct {
 		stop func(*fixture, *flow.Engine) error
 		want []string
@@ -324,6 +327,7 @@ func failsWhile(isDown *atomic.Bool) func(context.Context) error {
 }
 
 func TestSignalWithStartAfterCancelIsHandled(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -344,6 +348,7 @@ func TestSignalWithStartAfterCancelIsHandled(t *testing.T) {
 }
 
 func TestTimeoutKeepsTheStartingSignal(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -418,6 +423,7 @@ func TestChildIDChangesEachTimeThatTheRunStartsOver(t *testing.T) {
 }
 
 func TestSignalWithStartSurvivesAStopBeforeContinueAsNew(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, stop := range []string{"cancel", "timeout"} {
 		t.Run(stop, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {

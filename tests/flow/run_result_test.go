@@ -17,7 +17,6 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestResultInsideAStepIsInvalid(t *testing.T) {
@@ -118,7 +117,6 @@ func TestResultPollsLessOftenTheLongerItWaits(t *testing.T) {
 }
 
 func TestResultsOfAnotherEngineArePolledInBatches(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		worker := f.engine(flow.Options{})
 		echo := flow.Register(worker, "echo", func(_ *flow.Context, n int) (int, error) { return n, nil })

@@ -99,7 +99,6 @@ func TestResumeRequeuesDeadLetter(t *testing.T) {
 }
 
 func TestResumeRetriesFailedStepWithSameKeyAndNewAttempts(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
 		keys, flaky := map[string]int{}, failTimes(4)
@@ -202,6 +201,7 @@ func TestResumeRefusesRunThatDidNotEndWithFailedStep(t *testing.T) {
 }
 
 func TestResumeRefusesRunThatWasTerminatedAfterResume(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) { return 0, declineStep(c, "charge") })
 		f.drain(e)

@@ -39,7 +39,6 @@ func runUntilInput(f *fixture, runs *stepJournal, day int) {
 }
 
 func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.clock.RunFor(t, untilDay(f, time.March, 20), engineWithSchedule(f, &runs, monthlyOn(1)))
@@ -68,6 +67,7 @@ func TestChangedScheduleRunsTheTimeThatTheOldOneMissed(t *testing.T) {
 }
 
 func TestChangedScheduleIsDetectedAfterAShutdownBetweenTwoTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.drain(engineWithSchedule(f, &runs, monthlyOn(1)))

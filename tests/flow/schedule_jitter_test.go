@@ -89,6 +89,7 @@ func TestScheduleWithJitterDoesNotCatchUpOnAPauseAfterARestart(t *testing.T) {
 
 // Two short intervals end before the long one that was planned, although the schedule has not changed.
 func TestScheduleWithRandomIntervalsRunsTheLatestMissedTime(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.drain(engineWithSchedule(f, new(stepJournal), withJitter(time.Second, 80*time.Minute)))
 		f.clock.Advance(6*time.Hour - time.Minute)

@@ -145,6 +145,7 @@ func TestCatchUpStartsALongBacklogInOrderAndStoresItsProgress(t *testing.T) {
 }
 
 func TestCatchUpCoversAPauseOnABusyEngine(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		opts := flow.ScheduleOptions{CatchUp: 2 * time.Hour, Start: flow.StartOptions{Labels: map[string]string{"a": "b"}}}
 		p := gatedSchedule{ScheduleOptions: opts}.newProcess(f, oneWorker)
@@ -168,6 +169,7 @@ func TestCatchUpCoversAPauseOnABusyEngine(t *testing.T) {
 
 func TestCatchUpRunsNoTimeOfAChangedScheduleFromBeforeTheDeploy(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for _, skipsOverlap := range []bool{false, true} {
 		t.Run(fmt.Sprint("SkipOverlap=", skipsOverlap), func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {

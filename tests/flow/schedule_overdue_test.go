@@ -156,6 +156,7 @@ func TestScheduleDoesNotRestartADeletedRunOfABusyEngine(t *testing.T) {
 
 func TestBusyEngineStartsNoRunsOfAStoppedOrChangedSchedule(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	const id = "schedule report"
 	for name, change := range map[string]func(*fixture, *flow.Engine) error{
 		"cancelled":  func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), id) },
@@ -186,6 +187,7 @@ func TestBusyEngineStartsNoRunsOfAStoppedOrChangedSchedule(t *testing.T) {
 }
 
 func TestScheduleRunsOnlyTheLatestTimeOfAPause(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		e := addSchedule(f, f.engine(oneWorker), &runs, scheduleEvery(time.Hour), scheduledTime)
@@ -207,6 +209,7 @@ func TestScheduleRunsOnlyTheLatestTimeOfAPause(t *testing.T) {
 }
 
 func TestBusyEngineSurvivesPanicsOfASchedule(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var isBroken atomic.Bool
 		next := func(last time.Time) time.Time {
@@ -227,6 +230,7 @@ func TestBusyEngineSurvivesPanicsOfASchedule(t *testing.T) {
 }
 
 func TestChangedScheduleSkipsNoTimeOnAnEngineThatIsBusyFromItsStart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var runs, begun stepJournal
 		old := engineWithSchedule(f, &runs, monthlyOn(5))

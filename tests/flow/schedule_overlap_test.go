@@ -18,7 +18,6 @@ var (
 )
 
 func TestSkipOverlapSkipsAndLogsTimesWhileThePreviousRunIsUnfinished(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := skipping.deploy(f)
 		p.pass(time.Hour)
@@ -112,6 +111,7 @@ func TestSkipOverlapKeepsItsChoiceAfterACrashAndAChangeOfNext(t *testing.T) {
 }
 
 func TestSkipOverlapStartsNothingAfterALostLease(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		skipping.deploy(f)
 		f.clock.Advance(time.Hour)
@@ -152,6 +152,7 @@ func TestSkipOverlapIgnoresADeletedRunAndAnotherWorkflowsRun(t *testing.T) {
 }
 
 func TestSkipOverlapIsBlockedByADamagedRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := skipping.deploy(f)
 		p.pass(time.Hour)

@@ -73,6 +73,7 @@ func TestRestartedScheduleRunsItsMissedTimes(t *testing.T) {
 }
 
 func TestStoppedScheduleMissesTimesAlthoughAnEngineRuns(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
 		var runs stepJournal
 		e := addSchedule(f, f.engine(flow.Options{LeaseFor: 24 * time.Hour}), &runs, scheduleEvery(time.Hour), scheduledTime)

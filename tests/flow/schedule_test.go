@@ -35,19 +35,19 @@ func scheduleEvery(d time.Duration) func(time.Time) time.Time {
 }
 
 func TestScheduleRunsOncePerTimeAndSkipsMissedTimes(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		first, second := engineWithSchedule(f, &runs, scheduleEvery(time.Hour)), engineWithSchedule(f, &runs, scheduleEvery(time.Hour))
 		var want []string
-		for hour := range 24 {
+		hours := mongotest.Scale(t, 24, 2)
+		for hour := range hours {
 			f.clock.RunFor(t, time.Hour, first, second)
 			first, second = second, first
 			want = append(want, "report@"+time.Date(2024, 1, 1, hour+1, 0, 0, 0, time.UTC).Format(time.RFC3339))
 		}
 		require.Equal(t, want, runs.all())
 
-		f.clock.Advance(72*time.Hour + 30*time.Minute)
+		f.clock.Advance(time.Duration(96-hours)*time.Hour + 30*time.Minute)
 		f.clock.RunFor(t, time.Minute, engineWithSchedule(f, &runs, scheduleEvery(time.Hour)), first)
 
 		require.Equal(t, append(want, "report@2024-01-05T00:00:00Z"), runs.all())

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestStateOutlastsContinueAsNewAndTheEndButNotARerun(t *testing.T) {
@@ -44,6 +45,7 @@ func TestStateOutlastsContinueAsNewAndTheEndButNotARerun(t *testing.T) {
 
 func TestMisuseOfStateAnswerOrNowBlocksTheRun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for cause, misuse := range map[string]func(*flow.Context){
 		"the limit is 65536": func(c *flow.Context) { c.SetState(strings.Repeat("x", 64<<10-1)) },
 		"SetState":           func(c *flow.Context) { c.SetState(math.NaN()) },
@@ -65,6 +67,7 @@ func TestMisuseOfStateAnswerOrNowBlocksTheRun(t *testing.T) {
 
 func TestReplayAfterADeployDoesNotTakeTheStateBack(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, added := range map[string]call{
 		"panic": func(*flow.Context) error { panic("bug") },
 		"error": rejectOrder,
@@ -97,6 +100,7 @@ func TestReplayAfterADeployDoesNotTakeTheStateBack(t *testing.T) {
 }
 
 func TestStateFollowsARunWhoseAnswerADeployHasRemoved(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		countSignals := func(c *flow.Context, n int) (_ int, err error) {
 			for ; err == nil; n++ {
@@ -141,6 +145,7 @@ func TestStateAndReplyAreStoredDuringASlowStep(t *testing.T) {
 }
 
 func TestSetStateAddsAtMostTwoCommitsASecond(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, _ int) (int, error) {
 			for i := range 200 {

@@ -48,7 +48,6 @@ func requireOnlyCheckpoint(f *fixture, e *flow.Engine, kind string, attempts int
 }
 
 func TestStepRetriesWithoutLimitAndWithBoundedBackoffByDefault(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const failures = 14
 		var times []time.Time

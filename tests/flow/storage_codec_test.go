@@ -17,6 +17,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // sealingCodec encrypts JSON with a random nonce, so it never encodes a value the same way twice.
@@ -220,6 +221,7 @@ func TestNilRawMessageIsStoredAsNull(t *testing.T) {
 }
 
 func TestContinueAsNewWithWrongInputIsFixedByADeployWithAnyCodec(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		deploy := func(next any) (*flow.Engine, *flow.Workflow[int, int]) {
 			e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: gobCodec{}}, flow.Options{})

@@ -142,6 +142,7 @@ func TestLargestFirstInputFitsBesideTheLargestInputAndResult(t *testing.T) {
 }
 
 func TestFullRunEvictsItsRepliesAndContinues(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(replyAtLength)
 		for i := range 16 {

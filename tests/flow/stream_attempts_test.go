@@ -17,7 +17,6 @@ import (
 )
 
 func TestRetryDiscardsTheItemsOfTheFailedAttempt(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		attempts := map[string]int{}
 		register := func(e *flow.Engine) *flow.Workflow[string, int] {
@@ -101,6 +100,7 @@ func freezeAfterEmitting(f *fixture, texts []string, then func(context.Context) 
 }
 
 func TestFormerLeaseHolderCannotEmitAfterTheNewOne(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, before := range map[string][]string{"goes on emitting": {"a"}, "begins emitting": nil} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -142,6 +142,7 @@ func TestNewLeaseHolderContinuesAfterALateChunk(t *testing.T) {
 }
 
 func TestItemsAreThoseOfTheAttemptWhoseResultWins(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, c := range map[string]struct {
 		winner, loser, want []string
 		loserFails          bool
@@ -173,6 +174,7 @@ func TestItemsAreThoseOfTheAttemptWhoseResultWins(t *testing.T) {
 }
 
 func TestRetryAfterACrashThatEmitsNothingDiscardsTheItems(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		freezeAfterEmitting(f, []string{"a"}, func(context.Context) error { return nil })
 		e := f.engine(flow.Options{})
@@ -184,6 +186,7 @@ func TestRetryAfterACrashThatEmitsNothingDiscardsTheItems(t *testing.T) {
 }
 
 func TestItemsOfAStepThatIsNeverRepeatedAreDiscarded(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		freezeAfterEmitting(f, []string{"a"}, func(context.Context) error { return nil })
 		e := f.engine(flow.Options{})

@@ -65,6 +65,7 @@ func TestSlowReaderDoesNotEndInTheMiddleOfAnAttempt(t *testing.T) {
 }
 
 func TestItemsOfAnAttemptThatLosesToAFinalErrorAreDiscarded(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := freezeAfterEmitting(f, []string{"a"}, func(context.Context) error { return mongostore.Permanent(errors.New("declined")) })
 		e := f.engine(flow.Options{})
@@ -76,6 +77,7 @@ func TestItemsOfAnAttemptThatLosesToAFinalErrorAreDiscarded(t *testing.T) {
 }
 
 func TestItemsAreDiscardedAlthoughAnInterceptorRejectsAnAttempt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, c := range map[string]struct {
 		maxAttempts, resumes int
 		want                 []string
@@ -107,6 +109,7 @@ func TestItemsAreDiscardedAlthoughAnInterceptorRejectsAnAttempt(t *testing.T) {
 }
 
 func TestAttemptIsDiscardedOnce(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, calls := f.engine(flow.Options{}), 0
 		start(f, registerOneStep(e, func(ctx context.Context) error {

@@ -59,6 +59,7 @@ func TestLogIsDeletedWithItsRun(t *testing.T) {
 }
 
 func TestScanDeletesTheLogOfAnEarlierRunWithTheSameID(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		w := registerEndless(e)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // selectSignal returns the name of the signal that wins, or the error's text.
@@ -134,6 +135,7 @@ func TestSelectSeesAChildThatFinishedDuringTheActivation(t *testing.T) {
 }
 
 func TestDeployMayReorderTheSourcesOfSelectButNotRemoveTheWinner(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		version := func(names ...string) func(*flow.Context) (string, error) {
 			return func(c *flow.Context) (string, error) { return selectSignal(c, 0, names...), awaitBareSignal(c, "end") }
@@ -152,6 +154,7 @@ func TestDeployMayReorderTheSourcesOfSelectButNotRemoveTheWinner(t *testing.T) {
 }
 
 func TestSelectSeesAChildThatFinishedInTime(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		reader := f.engine(flow.Options{})
 		var isArmed atomic.Bool

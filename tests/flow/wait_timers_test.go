@@ -135,6 +135,7 @@ func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
 }
 
 func TestTimelySignalIsSeenBehindStepThatDeployAdded(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		wait := func(c *flow.Context) (string, error) { return flow.WaitForSignal[string](c, "approval", time.Hour) }
 		old, run := startFunc(f, func(c *flow.Context) (int, error) {
