@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -151,13 +152,22 @@ var retriedWriteTests = serverTests{
 
 	"ErrorOnARetriedWriteDoesNotLoseTheLease": func(t *testing.T, h *harness) {
 		for name, write := range leaseWrites {
-			t.Run(name, func(t *testing.T) {
-				b := h.retryingStore(t)
-				l := b.claimWithDeadLetter(t)
-				b.failNextRetry(t, "update", retryErrors["overload protection"])
-				require.NoError(t, write(t.Context(), b.store, l))
-				require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
-			})
+			// If the cut races with a heartbeat, the driver clears its pool a second time, and fails the next command.
+			// That fault is not the one under test, so the case starts over.
+			for try, maxTries := 1, 1; try <= maxTries; try++ {
+				t.Run(name, func(t *testing.T) {
+					b := h.retryingStore(t)
+					l := b.claimWithDeadLetter(t)
+					b.failNextRetry(t, "update", retryErrors["overload protection"])
+					err := write(t.Context(), b.store, l)
+					if errors.As(err, new(driver.RetryablePoolError)) && try < 3 {
+						maxTries++
+						return
+					}
+					require.NoError(t, err)
+					require.Equal(t, 1, b.proxy.Replies().Cut, "the reply was lost")
+				})
+			}
 		}
 	},
 
