@@ -6,12 +6,13 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    - cron: "17 5 * * 1" # for .ci/run full, and for govulncheck, whose findings change without a commit
+    - cron: "17 5 * * 1" # for .ci/run release, and for govulncheck, whose findings change without a commit
   workflow_dispatch:
     inputs:
-      full:
-        description: Run .ci/run full
-        type: boolean
+      level:
+        description: The level of .ci/run
+        type: choice
+        options: [full, release]
 
 permissions:
   contents: read
@@ -23,7 +24,9 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.full) && 240 || 90 }}
+    timeout-minutes: ${{ github.event_name == 'pull_request' && 60 || 360 }}
+    env: # a pull request has no level, and gets the gate
+      LEVEL: ${{ inputs.level || (github.event_name == 'schedule' && 'release') || (github.event_name == 'push' && 'full') || '' }}
     # .ci/run needs Debian and root, because it installs Chromium and Docker with apt-get. Debian 12 has Python 3.11.
     container:
       image: golang:1.26-bookworm # bench/peers needs Go 1.26
@@ -44,7 +47,51 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3 # .ci/run installs MongoDB with it
         with:
           init-shell: none
-      - run: .ci/run ${{ (github.event_name == 'schedule' || inputs.full) && 'full' || '' }}
+      - run: .ci/run $LEVEL
+
+  # The README's two commands, with the system's own make, shell and tools.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    env:
+      MONGOSTORE_TEST_SERVER: path,download # the runner has neither Docker nor conda
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: stable
+      - run: make demo
+      - run: make test
+
+  # The runner has a mongod, but no Linux containers. The packages that are left out assume a Unix shell or its error texts.
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 45
+    env:
+      MONGOSTORE_TEST_URI: mongodb://127.0.0.1:27117
+      MONGOSTORE_TEST_RS_URI: mongodb://127.0.0.1:27118/?replicaSet=rs0
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: stable
+      - name: Start a standalone and a replica set, and test the store, flow and the test kit
+        run: |
+          start() { mkdir "$RUNNER_TEMP/$1" && mongod --port "$@" --dbpath "$RUNNER_TEMP/$1" --setParameter enableTestCommands=1 >/dev/null; }
+          start 27117 &
+          start 27118 --replSet rs0 &
+          mongosh 'mongodb://127.0.0.1:27118/?directConnection=true&serverSelectionTimeoutMS=60000' \
+            --eval 'rs.initiate({_id: "rs0", members: [{_id: 0, host: "127.0.0.1:27118"}]})'
+          go test -short -timeout 30m -skip TestDatabaseStartsReplicaSetByDefault . ./flow ./mongostoretest
+      - name: Test the removal of containers, with a fake docker command
+        run: go test -run 'TestContainerIsRemoved|TestAdviceOnWindows' ./internal/testenv/mongod
 
   # This check is not part of .ci/run, because it needs the vulnerability database at vuln.go.dev.
   govulncheck:

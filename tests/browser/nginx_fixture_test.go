@@ -35,7 +35,7 @@ func findNginx(t *testing.T) string {
 	path, err := exec.LookPath("nginx")
 	if err != nil {
 		require.NotEqual(t, "true", os.Getenv("CI"), "CI needs nginx on PATH")
-		t.Skip("no nginx on PATH (.ci/run browser unpacks Debian's)")
+		t.Skip("no nginx on PATH (.ci/run full browser unpacks Debian's)")
 	}
 	return path
 }
