@@ -84,7 +84,7 @@ type Timer struct {
 // Decode decodes the event into v, with JSON or Config.Codec, whichever encoded it. Returns ErrDamaged if the
 // event cannot be decoded.
 func (e OutboxEntry) Decode(v any) error {
-	unmarshal := json.Unmarshal
+	unmarshal := codec.DecodeJSON
 	if e.codec != nil {
 		unmarshal = e.codec.Unmarshal
 	}

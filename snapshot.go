@@ -78,7 +78,7 @@ func (jsonCodec) Marshal(v any) ([]byte, error) {
 	return bytes.Clone(bytes.TrimSuffix(w.buf.Bytes(), []byte{'\n'})), nil
 }
 
-func (jsonCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
+func (jsonCodec) Unmarshal(data []byte, v any) error { return codec.DecodeJSON(data, v) }
 
 type jsonWriter struct {
 	buf bytes.Buffer
@@ -173,9 +173,9 @@ func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents
 }
 
 func jsonMergeTypeOf(exe Execution) jsonmerge.Type {
-	_, encodes := exe.(json.Marshaler)
-	_, decodes := exe.(json.Unmarshaler)
-	return jsonmerge.Type{Struct: reflect.TypeOf(exe).Elem(), Codec: jsonCodec{}, CustomJSON: encodes || decodes, ScalarKeys: headerJSONKeys}
+	t := reflect.TypeOf(exe)
+	isCustom := codec.HasJSONMarshaler(t) || codec.HasJSONUnmarshaler(t)
+	return jsonmerge.Type{Struct: t.Elem(), Codec: jsonCodec{}, CustomJSON: isCustom, ScalarKeys: headerJSONKeys}
 }
 
 // decodeSnapshot decodes data into the zeroed exe. A snapshot stored as text is always decoded as JSON,
@@ -264,8 +264,7 @@ var errNotJSONObject = errors.New("is not a JSON object")
 // isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or the execution's type has its own
 // UnmarshalJSON. Callers reject all other text, because JSON null would silently decode to a zero value.
 func isJSONObjectOrHasUnmarshaler(exe Execution, text []byte) bool {
-	_, hasUnmarshaler := exe.(json.Unmarshaler)
-	return hasUnmarshaler || bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'})
+	return bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'}) || codec.HasJSONUnmarshaler(reflect.TypeOf(exe))
 }
 
 // newDecodeError returns the error for a stored field that cannot be decoded into v. If the field is valid
@@ -290,5 +289,9 @@ func describeTypeMismatch(err error) string {
 	if !errors.As(err, &typeErr) {
 		return err.Error()
 	}
-	return fmt.Sprintf("%s is %s in JSON, but %s in Go", cmp.Or(typeErr.Field, "the value"), typeErr.Value, typeErr.Type)
+	mismatch := fmt.Sprintf("%s is %s in JSON, but %s in Go", cmp.Or(typeErr.Field, "the value"), typeErr.Value, typeErr.Type)
+	if cause := errors.Unwrap(typeErr); cause != nil { // Go 1.27 uses this error type for more causes, such as invalid base64
+		return mismatch + ": " + cause.Error()
+	}
+	return mismatch
 }

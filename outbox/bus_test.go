@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -60,6 +61,15 @@ var busTests = tests{
 		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[emptyTypePayload], outbox.SubscribeOptions{}))
 		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[panickingPayload], outbox.SubscribeOptions{}))
 		refused("Payload", outbox.Subscribe(bus, "h", noopHandler[outbox.Payload], outbox.SubscribeOptions{}))
+		type renamedByGo127 struct {
+			placed
+			Price int `json:"€"` //nolint:staticcheck // the invalid name is the subject
+		}
+		if err := outbox.Subscribe(bus, "r", noopHandler[renamedByGo127], outbox.SubscribeOptions{}); codec.UsesJSONv2 {
+			refused("Payload", err)
+		} else {
+			require.NoError(t, err)
+		}
 		for field, opts := range map[string]outbox.SubscribeOptions{
 			"Concurrency": {Concurrency: -1}, "Concurrency ": {Concurrency: 1001},
 			"Timeout": {Timeout: -1}, "Timeout ": {Timeout: 200 * 24 * time.Hour},

@@ -225,8 +225,11 @@ func encodeJSON(v any) (string, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
 	enc.SetEscapeHTML(false)
-	if err := enc.Encode(v); err != nil {
-		return "", err
+	// From Go 1.27, the encoder would escape U+2028 and U+2029 in a RawMessage, which must stay unchanged.
+	if raw, ok := v.(json.RawMessage); !ok || json.Compact(&buf, raw) != nil {
+		if err := enc.Encode(v); err != nil {
+			return "", err
+		}
 	}
 	text := bytes.TrimSuffix(buf.Bytes(), []byte{'\n'})
 	if reason := codec.JSONTextProblem(text, v); reason != "" {

@@ -117,9 +117,9 @@ func marshalingSupportOf(t reflect.Type) marshalingSupport {
 	p := reflect.PointerTo(t)
 	writesText, readsText := p.Implements(textMarshalerType), p.Implements(textUnmarshalerType)
 	switch {
-	case p.Implements(jsonUnmarshalerType):
+	case HasJSONUnmarshaler(p):
 		return symmetricMarshaling
-	case p.Implements(jsonMarshalerType):
+	case HasJSONMarshaler(p):
 		return asymmetricMarshaling
 	case t.Implements(textMarshalerType) && readsText: // MarshalText must have a value receiver, or encoding/json ignores it for map values
 		return symmetricMarshaling
@@ -167,7 +167,7 @@ func isJSONField(f reflect.StructField) bool {
 // declared. There are two cases:
 //
 //   - The field is an embedded pointer to an unexported struct, which the decoder cannot set.
-//   - The field has the "string" tag option and a type with custom marshaling.
+//   - The field has the "string" tag option and a type with custom marshaling. Go 1.27 can decode some of these.
 func isUndecodableField(f reflect.StructField) bool {
 	if f.Anonymous && !f.IsExported() && f.Type.Kind() == reflect.Pointer {
 		return true

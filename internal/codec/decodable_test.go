@@ -74,11 +74,14 @@ func TestMayFailToDecodeDetectsUndecodableValues(t *testing.T) {
 		}{map[string][]*struct{ S polygon }{"a": {{square{1}}}}},
 		struct{ M map[int]polygon }{map[int]polygon{1: square{}}}, struct{ A [2]polygon }{[2]polygon{nil, square{}}}, list{Next: &list{Next: &list{Of: square{}}}},
 		struct{ M writesJSON }{}, struct{ M *writesJSON }{&writesJSON{}}, struct{ T textOnly }{}, struct{ T []writesText }{[]writesText{1}},
-		struct{ M map[string]byPointer }{map[string]byPointer{"a": {}}}, struct{ M map[key]int }{map[key]int{}}, struct{ M map[writesText]int }{map[writesText]int{1: 1}},
+		struct{ M map[string]byPointer }{map[string]byPointer{"a": {}}},
+		struct{ M map[key]int }{map[key]int{{}: 1}}, struct{ M map[writesText]int }{map[writesText]int{1: 1}},
 		struct{ *inner }{&inner{1}},
-		struct {
+	}
+	if !UsesJSONv2 { // Go 1.27 decodes an empty map with any type of key, and ignores the option "string" here
+		cases = append(cases, struct{ M map[key]int }{map[key]int{}}, struct {
 			L level `json:"l,string"`
-		}{1},
+		}{1})
 	}
 	for _, c := range cases {
 		v := addressableCopy(c)

@@ -2,8 +2,6 @@ package codec
 
 import (
 	"cmp"
-	"encoding"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -113,17 +111,8 @@ func JSONKey(f reflect.StructField) string {
 // inheritedMarshalMethod returns the name of a marshaling method that the struct gets from an embedded type,
 // or "". Such a method would ignore the struct's other fields.
 func inheritedMarshalMethod(st reflect.Type) string {
-	for _, m := range []struct {
-		name string
-		find methodFinder
-		impl reflect.Type
-	}{
-		{"MarshalJSON", findMarshalJSON, reflect.TypeFor[json.Marshaler]()},
-		{"UnmarshalJSON", findUnmarshalJSON, reflect.TypeFor[json.Unmarshaler]()},
-		{"MarshalText", findMarshalText, reflect.TypeFor[encoding.TextMarshaler]()},
-		{"UnmarshalText", findUnmarshalText, reflect.TypeFor[encoding.TextUnmarshaler]()},
-	} {
-		if reflect.PointerTo(st).Implements(m.impl) && !declaresMethod(st, m.find) {
+	for _, m := range []method{marshalJSON, unmarshalJSON, marshalText, unmarshalText, marshalJSONTo, unmarshalJSONFrom} {
+		if m.isIn(st) && !declaresMethod(st, m.find) {
 			return m.name
 		}
 	}

@@ -16,8 +16,8 @@ const (
 )
 
 // jsonEscapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
-// then reveals lost data, because a real U+FFFD character is written unescaped. It is false with
-// GOEXPERIMENT=jsonv2.
+// then reveals lost data, because a real U+FFFD character is written unescaped. It is false from Go 1.27, and
+// with GOEXPERIMENT=jsonv2.
 var jsonEscapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'
@@ -37,6 +37,11 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 	}
 	if len(text) > minBytesToReachJSONDepthLimit && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
 		return "is nested too deeply to be decoded"
+	}
+	if UsesJSONv2 {
+		if reason := (versionChecker{visitedRefs{}, text}).findProblem(reflect.ValueOf(v)); reason != "" {
+			return reason
+		}
 	}
 	lone, replaced := scanUnicodeEscapes(text)
 	// encoding/json silently replaces invalid UTF-8 with U+FFFD. But v may hold a real U+FFFD, so check v.
@@ -73,7 +78,7 @@ func scanUnicodeEscapes(text []byte) (hasLoneSurrogate, hasReplacementChar bool)
 		text = text[6:]
 		switch {
 		case unit == utf8.RuneError:
-			hasReplacementChar = hasReplacementChar || jsonEscapesInvalidUTF8
+			hasReplacementChar = true // a MarshalJSON method may write the escape in any version of Go
 		case unit >= 0xDC00 && unit <= 0xDFFF:
 			hasLoneSurrogate = true
 		case unit >= 0xD800 && unit <= 0xDBFF:
@@ -173,7 +178,7 @@ func (w utf8Checker) hasInvalidUTF8InMap(m reflect.Value) bool {
 // hasInvalidUTF8InFields reports whether a struct field that JSON encodes contains invalid UTF-8. A custom
 // MarshalJSON could write any field, so in that case all fields are checked.
 func (w utf8Checker) hasInvalidUTF8InFields(v reflect.Value) bool {
-	writesOwn := reflect.PointerTo(v.Type()).Implements(jsonMarshalerType)
+	writesOwn := HasJSONMarshaler(reflect.PointerTo(v.Type()))
 	for i := range v.NumField() {
 		if (writesOwn || !isHiddenFromJSON(v.Type().Field(i))) && w.hasInvalidUTF8(v.Field(i)) {
 			return true
@@ -193,7 +198,7 @@ func hasLosslessJSONMarshaler(v reflect.Value) bool {
 	if v.CanAddr() {
 		v = v.Addr()
 	}
-	if !v.IsValid() || !v.CanInterface() || !v.Type().Implements(jsonMarshalerType) {
+	if !v.IsValid() || !v.CanInterface() || !HasJSONMarshaler(v.Type()) {
 		return false
 	}
 	text, err := json.Marshal(v.Interface())
@@ -206,7 +211,8 @@ func marshaledText(v reflect.Value) (text []byte, ok bool) {
 	if v.CanAddr() {
 		v = v.Addr()
 	}
-	if !v.IsValid() || !v.CanInterface() || v.Kind() == reflect.Interface || v.Kind() == reflect.Pointer && v.IsNil() || v.Type().Implements(jsonMarshalerType) {
+	if !v.IsValid() || !v.CanInterface() || v.Kind() == reflect.Interface || v.Kind() == reflect.Pointer && v.IsNil() ||
+		HasJSONMarshaler(v.Type()) {
 		return nil, false
 	}
 	m, ok := v.Interface().(encoding.TextMarshaler)

@@ -79,6 +79,11 @@ func TestJSONTextProblemFindsExcessiveNesting(t *testing.T) {
 		return l
 	}
 	require.Empty(t, jsonProblem(t, deep(10_000)))
-	require.Equal(t, "is nested too deeply to be decoded", jsonProblem(t, deep(10_001)))
+	if codec.UsesJSONv2 {
+		_, err := json.Marshal(deep(10_001))
+		require.ErrorContains(t, err, "exceeded max depth", "from Go 1.27, the encoder has the decoder's limit")
+	} else {
+		require.Equal(t, "is nested too deeply to be decoded", jsonProblem(t, deep(10_001)))
+	}
 	require.Empty(t, jsonProblem(t, json.RawMessage(`"`+strings.Repeat("{", 30_000)+`"`)))
 }

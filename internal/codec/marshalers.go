@@ -27,7 +27,7 @@ func callOwnMarshaler(v reflect.Value) (marshaled any, ok bool, err error) {
 	case textRoundTripper:
 		text, err := m.MarshalText()
 		return string(text), true, err
-	case json.Marshaler:
+	case json.Marshaler, marshalerTo:
 		marshaled, err = marshalViaJSON(m)
 		return marshaled, true, err
 	case encoding.TextMarshaler:
@@ -62,7 +62,7 @@ func encodeMarshalerOutput(ec bson.EncodeContext, vw bson.ValueWriter, marshaled
 	return enc.EncodeValue(ec, vw, reflect.ValueOf(marshaled))
 }
 
-func marshalViaJSON(m json.Marshaler) (any, error) {
+func marshalViaJSON(m any) (any, error) {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return nil, err
@@ -111,7 +111,7 @@ func readOrderedJSON(dec *json.Decoder) (any, error) {
 
 func hasUnmarshaler(v reflect.Value) bool {
 	switch v.Addr().Interface().(type) {
-	case json.Unmarshaler, encoding.TextUnmarshaler:
+	case json.Unmarshaler, unmarshalerFrom, encoding.TextUnmarshaler:
 		return true
 	}
 	return false
@@ -167,5 +167,5 @@ func callOwnUnmarshaler(raw bson.RawValue, target any) error {
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(text, target)
+	return DecodeJSON(text, target)
 }

@@ -166,7 +166,7 @@ func ensureAddressable(v reflect.Value) reflect.Value {
 func tryMarshalJSON(v reflect.Value) (text []byte, ok bool) {
 	defer func() { _ = recover() }() // the marshaler may panic when v's unexported fields are zeroed
 	switch m := v.Addr().Interface().(type) {
-	case json.Marshaler, encoding.TextMarshaler:
+	case json.Marshaler, marshalerTo, encoding.TextMarshaler:
 		text, err := json.Marshal(m)
 		return text, err == nil
 	}

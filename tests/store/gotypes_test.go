@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/codec"
 )
 
 // exerciseGoTypes checks execution types that hold more than plain data, such as locks and interfaces.
@@ -132,16 +133,24 @@ type shapeCodec struct{}
 func (shapeCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
+// jsonErrorPath returns the path that encoding/json reports. From Go 1.27, it includes list indexes and map keys.
+func jsonErrorPath(go126, go127 string) string {
+	if codec.UsesJSONv2 {
+		return go127
+	}
+	return go126
+}
+
 var goTypeTests = tests{
 	"StrictJSONRejectsUndecodableValues": func(t *testing.T, b *bundle) {
 		b.store = b.newStore(t, strictJSON)
 		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
 		stored := &drawing{Header: header("o-1")}
 		b.commit(t, stored, mongostore.Changes{})
-		inner := figure(square{1})
+		inner, pages := figure(square{1}), jsonErrorPath("Execution.pages", "Execution.pages.1.front")
 		for field, change := range map[string]func(*drawing){
 			"Execution.shape": func(d *drawing) { d.Shape = square{2} },
-			"Execution.pages": func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
+			pages:             func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
 			"Execution.err":   func(d *drawing) { d.Err = errors.New("boom") },
 			"Execution.price": func(d *drawing) { d.Price = &cents{5} },
 		} {
@@ -203,7 +212,8 @@ var goTypeTests = tests{
 			Emits: []mongostore.Emit{{Event: event{Kind: "x"}}}, Spawns: []mongostore.Spawn{{ChildID: "c", Input: d("kind", "x")}}, Trace: d("kind", "x"),
 		})
 		for data, wantText := range map[string]string{
-			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: lines.price is string in JSON, but int in Go`,
+			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: ` +
+				jsonErrorPath("lines.price", "lines.1.price") + " is string in JSON, but int in Go",
 			`{"lines":{}}`:       `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: lines is object in JSON, but []store_test.line in Go`,
 			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: parsing time`,
 		} {
