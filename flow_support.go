@@ -167,6 +167,9 @@ func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
 	return f.cfg.Codec.Unmarshal(data, v)
 }
 
+// UsesJSON reports whether the store has the default Codec.
+func (f flowSupport) UsesJSON() bool { return f.usesJSON }
+
 // Carry returns the result of Config.Carry, within its limits.
 func (f flowSupport) Carry(ctx context.Context, id string) map[string]string {
 	if f.cfg.Carry == nil {

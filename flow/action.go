@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -51,6 +52,9 @@ func RegisterAction[In, Out any](
 		in, err := decodeAs[In](e, input)
 		if err != nil {
 			return payload{}, invalid("in", err.Error())
+		}
+		if err := e.validateType("result", reflect.TypeFor[Out]()); err != nil {
+			return payload{}, err
 		}
 		out, err := do(ctx, in)
 		if err != nil {

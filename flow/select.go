@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -19,7 +20,7 @@ type Source interface{ source() source }
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
 // same T for the WaitForSignal or Answer that reads it. A request of Engine.Ask that does not decode is rejected and dropped.
 func OnSignal[T any](name string) Source {
-	return source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+	return source{signalName: name, payloadType: reflect.TypeFor[T](), checkPayloadDecodes: checkPayloadDecodes[T]}
 }
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
@@ -57,6 +58,7 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 // source is a signal or a child that a call waits for. A nil *Child has the zero source, which validate rejects.
 type source struct {
 	signalName          string
+	payloadType         reflect.Type // set by OnSignal
 	checkPayloadDecodes func(*Engine, payload) error
 	child               *childRef
 }
@@ -73,7 +75,7 @@ func (s source) name() string {
 func (s source) validate(c *Context, field string) error {
 	switch {
 	case s.checkPayloadDecodes != nil:
-		return validateName(field+".name", s.signalName)
+		return cmp.Or(validateName(field+".name", s.signalName), c.activation.validateType(field, s.payloadType))
 	case s.child == nil:
 		return invalid(field, "must not be nil")
 	case s.child.parent != c.activation.generationID():

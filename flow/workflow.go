@@ -3,6 +3,7 @@ package flow
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 )
 
 // Workflow is a registered function with input In and result Out. It is safe for concurrent use.
@@ -22,6 +23,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	var def workflowFunc
 	if fn != nil {
 		def = func(c *Context, input payload) (payload, error) {
+			c.blockIfInvalid("the workflow", e.validateType("result", reflect.TypeFor[Out]()))
 			out, err := fn(c, decodeOrBlockRun[In](c, "the input", input))
 			if next := asContinueAsNew(err); next != nil {
 				input, err := encodeInput[In](e, c.RunID(), next.in)

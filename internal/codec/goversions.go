@@ -45,13 +45,15 @@ func GoVersionProblem(t reflect.Type, text []byte) string {
 // versionInfo describes a type together with the types that encoding/json reaches from it.
 type versionInfo struct {
 	problem        string
-	quotedString   string // the name of a string field with the tag option "string"
-	dependsOnValue bool   // the type has an interface, or map keys for which hasTextForStringKey is true
+	quotedStrings  []string // the JSON names of the string fields with the tag option "string"
+	dependsOnValue bool     // the type has an interface, or map keys for which hasTextForStringKey is true
 }
 
 func (i versionInfo) problemWith(text []byte) string {
-	if i.problem == "" && i.quotedString != "" && bytes.Contains(text, []byte(`:"\"null\""`)) { // Go 1.27 decodes this as ""
-		return fmt.Sprintf(`has the text "null" with the option "string" of %s%s`, i.quotedString, differsInGo127)
+	for _, name := range i.quotedStrings {
+		if i.problem == "" && bytes.Contains(text, []byte(`"`+name+`":"\"null\""`)) { // Go 1.27 decodes this as ""
+			return fmt.Sprintf(`has the text "null" with the option "string" in %q%s`, name, differsInGo127)
+		}
 	}
 	return i.problem
 }
@@ -114,7 +116,7 @@ func (i *versionInfo) addTag(st reflect.Type, f reflect.StructField) {
 	differs := !portableName.MatchString(tag) || formatOrMisspelledOption.MatchString(tag) ||
 		embedOption.MatchString(tag) && !isEmbeddedAnyway
 	if t.Kind() == reflect.String && strings.Contains(tag+",", ",string,") && !HasJSONMarshaler(reflect.PointerTo(t)) && !marshalText.isIn(t) {
-		i.quotedString = fmt.Sprintf("%s.%s", st, f.Name)
+		i.quotedStrings = append(i.quotedStrings, JSONKey(f))
 		differs = differs || unmarshalJSON.isIn(t) || unmarshalText.isIn(t) // Go 1.27 passes the extra quotes to the method
 	}
 	if !f.IsExported() && tag != "" && tag[0] != ',' { // Go 1.27 omits an unexported embedded struct with a name and such methods

@@ -130,6 +130,10 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		{value: withTag(",omitzero", time.Time{}), go126: `{}`},
 		{value: withTag(",string", int64(math.MaxInt64)), go126: `{"F":"9223372036854775807"}`},
 		{value: withTag(",string,omitempty", "a"), go126: `{"F":"\"a\""}`},
+		{value: struct {
+			ID   string `json:",string"`
+			Text string
+		}{"a", `"null"`}, go126: `{"ID":"\"a\"","Text":"\"null\""}`},
 		{value: withTag(",string", json.Number("1")), go126: `{"F":"1"}`},
 		{value: withTag(",string", []int{1}), go126: `{"F":[1]}`},
 	} {
