@@ -18,7 +18,6 @@ import (
 
 func TestRetrySelectedRuns(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
 	runs := monitortest.NewRuns(t, nil)
 	down := errors.New("down")
 	causes := map[string]error{"retrying": down, "paused": down, "failed": mongostore.Permanent(down), "done": nil}

@@ -120,7 +120,7 @@ var appendTests = tests{
 	"ConcurrentAppendsStoreAnEventOnce": func(t *testing.T, b *bundle) {
 		store, _, duplicates := b.storeCountingDuplicates(t)
 		for _, many := range []int{1, 70} { // covers both ways of detecting known events
-			for round := range 50 {
+			for round := range mongotest.Scale(t, 50, 10) {
 				key := []string{"", "k"}[round%2]
 				batch := msgs(fmt.Sprintf("e-71-%d-%d", many, round), key, many, "h", "g")
 				mongotest.Concurrently(2, func(i int) {
@@ -239,6 +239,7 @@ var appendTests = tests{
 	},
 
 	"KnownEventsInALargeBatchGainOnlyMissingHandlers": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.append(t, msgs("e", "k", 50)...)
 		b.append(t, msgs("e", "k", 100, "h", "new")...)
 		require.Len(t, allDocs(t, b.events), 100)

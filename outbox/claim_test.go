@@ -291,6 +291,7 @@ var claimTests = tests{
 	},
 
 	"RepeatedRetriesDoNotStarveANewDelivery": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		b.append(t, msgs("e", "", 100)...)
 		failAll := func() []*outbox.Delivery {
 			b.clock.Advance(time.Second)
@@ -308,6 +309,7 @@ var claimTests = tests{
 	},
 
 	"BlockedDeliveriesDoNotCountTowardTheLimit": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		const keys = 30
 		for i := range keys { // a dead letter that is requeued while its successor runs is due but blocked
 			key := fmt.Sprintf("k-%02d", i)

@@ -294,6 +294,7 @@ var purgeTests = tests{
 	},
 
 	"LostCommitReplyIsAnUnknownOutcome": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		s, proxy := b.proxiedStoreNoRetries(t)
 		b.append(t, msg("e-1", ""))
 		b.complete(t, b.claimOne(t))

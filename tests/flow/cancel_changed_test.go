@@ -191,6 +191,7 @@ func TestCancelOfAParentAfterADeploy(t *testing.T) {
 }
 
 func TestRemovedCallsDoNotDisableCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		f.drain(startCall(f, inOrder(steps.step("preview"), sleepFor("review", time.Hour))))

@@ -58,6 +58,7 @@ func TestTimeoutCancelsOnceAndCompensationHasNoDeadline(t *testing.T) {
 }
 
 func TestTimeoutIsStoredBeforeACallSeesIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		slowClock := mongostoretest.NewClock(f.clock.Now())
@@ -149,6 +150,7 @@ func TestLimitBacklogDoesNotCountAgainstTheTimeout(t *testing.T) {
 }
 
 func TestResumeCountsTheTimeoutAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, fails := f.engine(flow.Options{LeaseFor: 24 * time.Hour}), true
 		startWith(f, registerProcedure(e, "w", inOrder(func(c *flow.Context) error {

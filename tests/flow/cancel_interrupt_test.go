@@ -188,6 +188,7 @@ func TestInterruptedTransactionWritesNothing(t *testing.T) {
 }
 
 func TestInterruptibleStepsShareOnePoll(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const runs = 10
 		e, rec := engineWithRecorder(f, flow.Options{})

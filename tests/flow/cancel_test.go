@@ -207,6 +207,7 @@ func TestCancelRepeatsAStepThatACrashedProcessMayHaveBegun(t *testing.T) {
 }
 
 func TestCancelEndsTheRetriesOfAFirstStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var attempts stepJournal
 		e := f.engine(flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Second }}})

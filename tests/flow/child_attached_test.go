@@ -246,6 +246,7 @@ func TestResumeCountsTheTimeoutAgainIfAllChildrenHadFinished(t *testing.T) {
 }
 
 func TestStartChildAndWaitReturnStepErrors(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerUndoingChild(e, new(stepJournal))

@@ -48,6 +48,7 @@ func registerAttachedPair(e *flow.Engine, fn func(*flow.Context, int) (int, erro
 }
 
 func TestCheckReplayAcceptsAChildsResultWithoutItsStart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		echo := func(_ *flow.Context, in int) (int, error) { return in, nil }
 		p, e := newProcessFrozenAt(f, "start the-child"), f.engine(flow.Options{})

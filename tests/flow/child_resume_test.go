@@ -154,6 +154,7 @@ func TestResumeRefusesAParentWhoseFailedDescendantIsDeleted(t *testing.T) {
 }
 
 func TestResumeRefusesAChildWhoseParentHasHandledItsFailure(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})

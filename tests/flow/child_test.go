@@ -247,6 +247,7 @@ func TestChildRunsInItsOwnQueue(t *testing.T) {
 }
 
 func TestInvalidChildBlocksItsParent(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		child := flow.Register[any, int](e, "child", nil)

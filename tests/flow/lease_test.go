@@ -139,6 +139,7 @@ func TestLostReplyOfACheckpointDoesNotRepeatItsStep(t *testing.T) {
 }
 
 func TestLostReplyOfABatchOfCheckpointsRepeatsNoStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var batches atomic.Int32
 		e, proxy := engineBehindProxy(f, flow.Options{})

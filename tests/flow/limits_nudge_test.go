@@ -95,6 +95,7 @@ func TestLimitNeedsNoNudges(t *testing.T) {
 }
 
 func TestLimitThatCannotBeNudgedFailsDrain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		e, proxy := engineBehindProxy(f, concurrencyOf(1))
 		f.drain(e)
@@ -146,6 +147,7 @@ func enqueueInUserTransaction(f *fixture, w *flow.Workflow[int, int], id string)
 }
 
 func TestLimitAdmitsOnlyTheStartsOfCommittedTransactions(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onReplicaSetWithLimitsSchema(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))

@@ -17,7 +17,6 @@ import (
 )
 
 func TestLimitQueuedRunIsWaitingWithoutAnEventOrTimer(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))

@@ -71,6 +71,7 @@ func TestItemThatComputesBeforeItsFirstCallDoesNotStallANewMap(t *testing.T) {
 
 // A commit for each item would make Cancel and Signal lose their races.
 func TestItemsOfAMapCostNoCommit(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		*internalsOf(e).TimeSlice = time.Hour
@@ -139,6 +140,7 @@ func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
 }
 
 func TestMapBeginsNoItemAfterACancellation(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	for name, opts := range map[string]flow.StepOptions{"Interruptible": interruptible, "IgnoreCancel": {IgnoreCancel: true}} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -211,6 +213,7 @@ func TestCancelLetsAMapThatADeployPutBeforeAStoredResultFinish(t *testing.T) {
 }
 
 func TestMapNestsAndBlocksTheRunAfterAPanic(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		version := func(panics bool) func(*flow.Context) ([][]int, error) {
 			return func(c *flow.Context) ([][]int, error) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // awaitClosed may be called in any goroutine.
@@ -66,6 +67,7 @@ func TestParallelWaitsForAllBranchesAndJoinsTheirErrorsInOrder(t *testing.T) {
 }
 
 func TestWaitsForOneSignalAreCountedAcrossSuccessiveBranches(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (got []int, _ error) {

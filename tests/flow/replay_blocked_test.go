@@ -123,6 +123,7 @@ func TestReturnWhileGoroutineUsesContextBlocksRun(t *testing.T) {
 }
 
 func TestWorkflowWithoutFunctionOrWithOtherInputBlocksRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		starter := f.engine(flow.Options{})
 		start(f, flow.Register[string, int](starter, "job", nil), "run", "text")

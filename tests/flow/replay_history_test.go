@@ -74,6 +74,7 @@ func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
 }
 
 func TestCacheOfCheckpointsStaysWithinItsBound(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const bound = 50 << 10
 		e := f.engine(flow.Options{})

@@ -99,6 +99,7 @@ func TestNegativeRetentionKeepsRunsForever(t *testing.T) {
 }
 
 func TestRetentionKeepsAChildThatHasYetToNotify(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: time.Hour})
 		run := start(f, registerParentOf(e, registerProcedure(e, "child", func(c *flow.Context) error {

@@ -106,6 +106,7 @@ func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
 }
 
 func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
@@ -130,6 +131,7 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
 }
 
 func TestContinueAsNewWithAnInvalidInputBlocksTheRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		for id, in := range map[string]any{"wrong type": "text", "not encodable": make(chan int)} {

@@ -34,6 +34,7 @@ func TestDeleteRemovesOnlyAFinishedRunAndItsCheckpoints(t *testing.T) {
 }
 
 func TestDeleteWaitsUntilAChildHasNotifiedItsParent(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		start(f, registerParentOf(e, registerWaitingChild(e)), "r", "c")

@@ -263,7 +263,6 @@ func TestFailingNamesTheBranchThatHasFailedLongest(t *testing.T) {
 }
 
 func TestDescribeKeepsTheLatestFailedAttempts(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, began := f.engine(flow.Options{}), f.clock.Now()
 		var attempts atomic.Int64

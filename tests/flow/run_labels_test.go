@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func idsWithLabel(f *fixture, e *flow.Engine, key, value string) (ids []string) {
@@ -79,6 +80,7 @@ func TestLabelsOfBranchesSurviveContinueAsNewAndTerminate(t *testing.T) {
 }
 
 func TestBlockedReplayDoesNotSetLabelsBack(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			c.SetLabel("stage", "new")
@@ -97,6 +99,7 @@ func TestBlockedReplayDoesNotSetLabelsBack(t *testing.T) {
 }
 
 func TestLabelBeyondLimitsBlocksRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		set := func(labels map[string]string) func(*flow.Context) {
 			return func(c *flow.Context) {

@@ -82,6 +82,7 @@ func TestConcurrentRerunsStartOneRun(t *testing.T) {
 }
 
 func TestRerunRejectsChildrenAndRunsOfOtherWorkflows(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := flow.Register(e, "child", func(*flow.Context, int) (int, error) { return 0, nil })

@@ -246,6 +246,7 @@ func TestSerialCatchUpPollsLessOftenAndStoresNoHistory(t *testing.T) {
 }
 
 func TestSerialCatchUpIsCancelledWhileItWaits(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := serial.deploy(f)
 		p.pass(2 * time.Hour)

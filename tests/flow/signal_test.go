@@ -126,6 +126,7 @@ func TestSignalJustBeforeSuspensionIsNotLost(t *testing.T) {
 }
 
 func TestSignalThatCrashedProcessConsumedIsNotTakenAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) ([]string, error) { return collectSignals(c, 2) })
 		sendItems(f, e, "first", "second")

@@ -51,6 +51,7 @@ func TestWaitPassesOverASignalThatDoesNotDecode(t *testing.T) {
 }
 
 func TestSignalThatDoesNotDecodeStaysVisibleAndMakesSpace(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, waitForNumber(0))
 		large := strings.Repeat("x", 600<<10)
@@ -72,6 +73,7 @@ func TestSignalThatDoesNotDecodeStaysVisibleAndMakesSpace(t *testing.T) {
 }
 
 func TestLateSignalLosesWhetherOrNotAnEngineRan(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerFunc(e, func(c *flow.Context) ([]any, error) {

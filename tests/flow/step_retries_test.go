@@ -265,6 +265,7 @@ func TestEveryBackoffUsesTimerWithCustomClock(t *testing.T) {
 }
 
 func TestBackoffOutlastsWakeForAnotherBranch(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		flaky := failTimes(1)
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {

@@ -125,6 +125,7 @@ func TestEncryptingCodecLeavesNoPayloadReadable(t *testing.T) {
 }
 
 func TestEngineWithoutKeyBlocksRunButCanControlIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		fn := func(c *flow.Context) ([]string, error) { return collectSignals(c, 2) }
 		e := engineWithCodec(f, newSealingCodec(t, 1))
@@ -179,6 +180,7 @@ func TestStepResultOnWhichCodecPanicsIsFinalError(t *testing.T) {
 }
 
 func TestValueThatEncodesToNoBytesIsStillValue(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := verbatimEngine(f)
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in []byte) ([]byte, error) {

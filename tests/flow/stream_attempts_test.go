@@ -54,6 +54,7 @@ func TestRetryDiscardsTheItemsOfTheFailedAttempt(t *testing.T) {
 }
 
 func TestFinalErrorKeepsItsItemsUntilResume(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, attempts := f.engine(flow.Options{}), 0
 		start(f, registerOneStep(e, func(ctx context.Context) error {
@@ -198,6 +199,7 @@ func TestItemsOfAStepThatIsNeverRepeatedAreDiscarded(t *testing.T) {
 }
 
 func TestStepWhoseItemsCannotBeStoredHasNoResult(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		f.client, f.db = f.server.Database(t)
 		e := f.engine(flow.Options{})

@@ -240,6 +240,7 @@ func TestStreamKeepsWaitingWhileTheServerIsUnavailable(t *testing.T) {
 }
 
 func TestStreamReportsThatItsRunWasDeleted(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerTwoParts(e)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func registerEcho(e *flow.Engine) *flow.Workflow[[]string, int] {
@@ -15,6 +16,7 @@ func registerEcho(e *flow.Engine) *flow.Workflow[[]string, int] {
 }
 
 func TestRerunContinuesThePositionsAndHidesEarlierItems(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerEcho(e)
@@ -56,6 +58,7 @@ func TestRerunInATransactionKeepsTheLog(t *testing.T) {
 }
 
 func TestRerunHidesTheLateItemsOfATerminatedRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, calls := streamingEngine(f, flow.Options{}), 0
 		var w *flow.Workflow[int, int]

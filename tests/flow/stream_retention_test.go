@@ -108,6 +108,7 @@ func TestEndlessRunKeepsOnlyRecentItemsAndItsPositions(t *testing.T) {
 }
 
 func TestNegativeRetentionKeepsAllItems(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{Retention: -1})
 		start(f, registerEndless(e), "r", 1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestStreamYieldsItemsWhileTheStepRuns(t *testing.T) {
@@ -143,6 +144,7 @@ func TestRunWithoutItemsStoresNoStreamAndItsReaderEnds(t *testing.T) {
 }
 
 func TestTerminatedRunStoresTheItemsOfItsRunningStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		for id, before := range map[string][]string{"with a log": {"a"}, "without a log": nil} {
 			e := streamingEngine(f, flow.Options{})

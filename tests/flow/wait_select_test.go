@@ -47,6 +47,7 @@ func TestSelectPrefersTheFirstSourceAndConsumesNothing(t *testing.T) {
 }
 
 func TestSelectRemovesAllItsPendingCalls(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		w := registerUndoingChild(e, new(stepJournal))

@@ -40,6 +40,7 @@ func TestWaitTimesOutAfterExactly48Hours(t *testing.T) {
 }
 
 func TestWaitsAtExtremeDeadlines(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		waitFor := func(timeout time.Duration) func(*flow.Context) error {
 			return func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "x", timeout); return err }
@@ -107,6 +108,7 @@ func TestDeadlineIsFixedWhenCallIsFirstReached(t *testing.T) {
 }
 
 func TestTimerArmedAgainForSameTimeFiresAgain(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(3), flow.StepOptions{Backoff: constantBackoff(0)}))
 		f.drain(e)
@@ -117,6 +119,7 @@ func TestTimerArmedAgainForSameTimeFiresAgain(t *testing.T) {
 }
 
 func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var reached []time.Time
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {

@@ -198,6 +198,7 @@ var claimTests = tests{
 	},
 
 	"LeasedExecutionsDoNotBlockQueue": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		busy := map[string]*order{}
 		for _, id := range numberedIDs("busy-", 200) {
 			busy[id] = b.createWithTwoEvents(t, id)
@@ -222,6 +223,7 @@ var claimTests = tests{
 	},
 
 	"BackedOffExecutionsDoNotFillClaim": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "sends many commands")
 		for _, id := range numberedIDs("bad-", 100) {
 			b.createWithTwoEvents(t, id)
 		}
