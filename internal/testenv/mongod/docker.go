@@ -40,8 +40,13 @@ func launchWithDockerCLI(ctx context.Context, c Container) (addr string, remove 
 		_, err := runDocker(ctx, "rm", "--force", "--volumes", c.Name)
 		return err
 	}
-	// If this process were killed during docker run, that command could start the server after the cleanup.
-	_, err = runDocker(ctx, append([]string{"create", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
+	// The steps are separate, because a docker run that outlived this process could create and start the container after the cleanup.
+	if _, err = runDocker(ctx, "image", "inspect", c.Image); err != nil {
+		_, err = runDocker(ctx, "pull", c.Image)
+	}
+	if err == nil {
+		_, err = runDocker(ctx, append([]string{"create", "--name", c.Name, "--publish", "127.0.0.1::" + ContainerPort, c.Image}, c.Args...)...)
+	}
 	if err == nil {
 		_, err = runDocker(ctx, "start", c.Name)
 	}
