@@ -29,9 +29,7 @@ func NewLimitedRuns(t testing.TB, limits map[string]flow.Limit) *Runs {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "runs with limits", func(client *mongo.Client, database string) {
 		require.NoError(t, OpenLimitedRuns(t, client, database, ServiceLimits()).Engine.Setup(t.Context()))
 	})
-	r := OpenLimitedRuns(t, client, database, limits)
-	r.Client = client
-	return r
+	return OpenLimitedRuns(t, client, database, limits)
 }
 
 // OpenLimitedRuns is like OpenRuns, for an engine with these limits.

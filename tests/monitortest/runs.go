@@ -31,9 +31,7 @@ func NewRuns(t testing.TB, codec mongostore.Codec) *Runs {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "runs", func(client *mongo.Client, database string) {
 		require.NoError(t, OpenRuns(t, client, database, nil).Engine.Setup(t.Context()))
 	})
-	r := OpenRuns(t, client, database, codec)
-	r.Client = client
-	return r
+	return OpenRuns(t, client, database, codec)
 }
 
 // OpenRuns returns an engine in the given database. A failed step is retried after 5 minutes.

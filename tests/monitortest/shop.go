@@ -33,9 +33,7 @@ func NewShop(t testing.TB) *Shop {
 	client, database := mongotest.ReplicaSet(t).IndexedDatabase(t, "shop", func(client *mongo.Client, database string) {
 		SetUpShop(t, client, database)
 	})
-	s := OpenShop(t, client, database)
-	s.Client = client
-	return s
+	return OpenShop(t, client, database)
 }
 
 // SetUpShop returns a shop in the given database.
