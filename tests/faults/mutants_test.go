@@ -128,10 +128,12 @@ func testUnmodifiedCode(t *testing.T) {
 		t.Run(pkg, func(t *testing.T) {
 			tests := mutation.Build(t, pkg, "")
 			for _, name := range names {
-				out, err := runAsInCI(t, tests, name)
-				require.NotRegexp(t, caught, out)
-				require.NoError(t, err, "%s", out)
-				require.Contains(t, out, "--- PASS: "+name+" ")
+				t.Run(name, func(t *testing.T) {
+					out, err := runAsInCI(t, tests, name)
+					require.NotRegexp(t, caught, out)
+					require.NoError(t, err, "%s", out)
+					require.Contains(t, out, "--- PASS: "+name+" ")
+				})
 			}
 		})
 	}
