@@ -13,7 +13,7 @@ func TestFieldThatGo127RenamesIsNeverLoadedAsZero(t *testing.T) {
 	t.Parallel()
 	type priced struct {
 		Header
-		Price int `json:"€"` //nolint:staticcheck // the invalid name is the subject
+		Price int `json:"€"`
 	}
 	stored := []byte(`{"Price":5}`)
 	s := &Store{cfg: Config{Codec: jsonCodec{}}, usesJSON: true}

@@ -63,7 +63,7 @@ var busTests = tests{
 		refused("Payload", outbox.Subscribe(bus, "h", noopHandler[outbox.Payload], outbox.SubscribeOptions{}))
 		type renamedByGo127 struct {
 			placed
-			Price int `json:"€"` //nolint:staticcheck // the invalid name is the subject
+			Price int `json:"€"`
 		}
 		if err := outbox.Subscribe(bus, "r", noopHandler[renamedByGo127], outbox.SubscribeOptions{}); codec.UsesJSONv2 {
 			refused("Payload", err)

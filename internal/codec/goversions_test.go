@@ -32,7 +32,7 @@ type (
 	appended    struct{ N int }
 	parsed      struct{ N int } // has only UnmarshalText
 	selfEncoded struct {        // its tag is not for encoding/json
-		N int `json:"n,format:hex"` //nolint:staticcheck // the option is the subject
+		N int `json:"n,format:hex"`
 	}
 	escapesInvalid struct{ text string } // writes invalid UTF-8 as Go 1.26 does
 )
@@ -119,7 +119,7 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		{value: selfEncoded{1}, go126: `1`},
 		{value: struct{ Point }{Point{1}}, go126: `{"X":1}`},
 		{value: struct {
-			Point `json:",embed"` //nolint:staticcheck // the option is the subject
+			Point `json:",embed"`
 		}{Point{1}}, go126: `{"X":1}`},
 		{value: withTag(",inline", Point{1}), go126: `{"F":{"X":1}}`},
 		{value: withTag(",unknown", map[string]int{"a": 1}), go126: `{"F":{"a":1}}`},

@@ -13,7 +13,7 @@ import (
 
 // Go 1.26 stores the field as Price, and Go 1.27 as €.
 type renamedByGo127 struct {
-	Price int `json:"€"` //nolint:staticcheck // the invalid name is the subject
+	Price int `json:"€"`
 }
 
 // A rebuild with Go 1.27 must not fail a step after its effect, pass over a signal or lose a reply.
