@@ -126,6 +126,9 @@ func testUnmodifiedCode(t *testing.T) {
 	}
 	for pkg, names := range testsByPackage {
 		t.Run(pkg, func(t *testing.T) {
+			if pkg != "tests/faults" { // its replica set of three would hold unplanned elections beside other tests
+				t.Parallel()
+			}
 			tests := mutation.Build(t, pkg, "")
 			for _, name := range names {
 				t.Run(name, func(t *testing.T) {
