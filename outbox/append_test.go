@@ -119,8 +119,9 @@ var appendTests = tests{
 
 	"ConcurrentAppendsStoreAnEventOnce": func(t *testing.T, b *bundle) {
 		store, _, duplicates := b.storeCountingDuplicates(t)
+		rounds := mongotest.Scale(t, 50, 10)
 		for _, many := range []int{1, 70} { // covers both ways of detecting known events
-			for round := range mongotest.Scale(t, 50, 10) {
+			for round := range rounds {
 				key := []string{"", "k"}[round%2]
 				batch := msgs(fmt.Sprintf("e-71-%d-%d", many, round), key, many, "h", "g")
 				mongotest.Concurrently(2, func(i int) {
@@ -132,8 +133,8 @@ var appendTests = tests{
 				})
 			}
 		}
-		require.Len(t, allDocs(t, b.events), 50*71)
-		require.Len(t, allDocs(t, b.deliveries), 2*50*71)
+		require.Len(t, allDocs(t, b.events), rounds*71)
+		require.Len(t, allDocs(t, b.deliveries), 2*rounds*71)
 		require.Zero(t, duplicates.Load())
 	},
 
