@@ -161,6 +161,11 @@ func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, 
 
 // Decode reverses Encode. Unlike the default Codec, it keeps big integers in interfaces.
 func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
+	if f.usesJSON {
+		if err := codec.CheckDecodesAlike(data, v); err != nil {
+			return err
+		}
+	}
 	if isJSON || f.usesJSON {
 		return codec.UnmarshalJSON(data, v)
 	}

@@ -67,15 +67,6 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 	return p, nil
 }
 
-// validateType returns an error if this version of Go makes the default codec reject every value of type t. Callers check that first.
-// Otherwise a rebuild would fail steps after their effect, pass over valid signals and lose replies.
-func (e *Engine) validateType(field string, t reflect.Type) error {
-	if reason := codec.GoVersionProblem(t, nil); reason != "" && e.userStore.UsesJSON() {
-		return invalid(field, reason)
-	}
-	return nil
-}
-
 func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxInputOrResultBytes)
 }

@@ -29,7 +29,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 	if fn == nil {
 		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
 	}
-	c.blockIfInvalid("Answer", c.activation.validateType("reply", reflect.TypeFor[Out]()))
+	c.blockIfTypeIsRejected("Answer", "reply", reflect.TypeFor[Out]())
 	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
 	if err == nil {
 		c.activation.publisher.addReply(c, number, fn(in))

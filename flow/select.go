@@ -75,7 +75,7 @@ func (s source) name() string {
 func (s source) validate(c *Context, field string) error {
 	switch {
 	case s.checkPayloadDecodes != nil:
-		return cmp.Or(validateName(field+".name", s.signalName), c.activation.validateType(field, s.payloadType))
+		return validateName(field+".name", s.signalName)
 	case s.child == nil:
 		return invalid(field, "must not be nil")
 	case s.child.parent != c.activation.generationID():
@@ -101,6 +101,7 @@ func (c *Context) validateSources(sources []Source) []source {
 			field := fmt.Sprintf("sources[%d]", i)
 			c.blockIfInvalid("Select", cmp.Or(checked[i].validate(c, field), invalid(field, "must not repeat an earlier source")))
 		}
+		c.blockIfTypeIsRejected("Select", "payload", checked[i].payloadType)
 		isUsed[key] = true
 	}
 	return checked

@@ -134,7 +134,7 @@ func Transaction[T any](c *Context, name string, fn func(context.Context) (T, er
 func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, error), opts []StepOptions) (T, error) {
 	c.beginCall()
 	defer c.endCall()
-	c.blockIfInvalid("Step", c.activation.validateType("result", reflect.TypeFor[T]()))
+	c.blockIfTypeIsRejected("Step", "result", reflect.TypeFor[T]())
 	if fn != nil {
 		s.fn = func(ctx context.Context) (payload, error) {
 			v, err := fn(ctx)

@@ -29,7 +29,7 @@ func receiveSignal[T any](c *Context, caller, name string, timeout time.Duration
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid(caller, validateName("name", name))
-	c.blockIfInvalid(caller, c.activation.validateType("payload", reflect.TypeFor[T]()))
+	c.blockIfTypeIsRejected(caller, "payload", reflect.TypeFor[T]())
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
 	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}

@@ -20,13 +20,14 @@ const differsInGo127 = ", which encoding/json treats differently from Go 1.27 on
 
 // DecodeJSON is like json.Unmarshal, but fails if an earlier version of Go could decode text to another value.
 func DecodeJSON(text []byte, v any) error {
-	if err := checkDecodesAlike(text, v); err != nil {
+	if err := CheckDecodesAlike(text, v); err != nil {
 		return err
 	}
 	return json.Unmarshal(text, v)
 }
 
-func checkDecodesAlike(text []byte, v any) error {
+// CheckDecodesAlike returns an error if an earlier version of Go could decode text to another value than this version.
+func CheckDecodesAlike(text []byte, v any) error {
 	if reason := GoVersionProblem(reflect.TypeOf(v), text); reason != "" {
 		return errors.New("the value " + reason)
 	}

@@ -140,7 +140,7 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
 		for _, text := range []string{s.go126, cmp.Or(s.go127, s.go126)} {
 			decoded := newOfSameType(s.value)
-			require.NoError(t, codec.UnmarshalJSON([]byte(text), decoded), text)
+			require.NoError(t, codec.DecodeJSON([]byte(text), decoded), text)
 			require.Equal(t, s.value, reflect.ValueOf(decoded).Elem().Interface(), text)
 		}
 	}
@@ -177,16 +177,8 @@ func TestTypesThatChangedMeaningAreRejectedFromGo127(t *testing.T) {
 		}
 		if codec.UsesJSONv2 {
 			require.ErrorContains(t, codec.DecodeJSON([]byte(c.go126), newOfSameType(c.value)), c.reason)
-			require.ErrorContains(t, codec.UnmarshalJSON([]byte(c.go126), newOfSameType(c.value)), c.reason)
 		}
 	}
-}
-
-// Flow decodes a large integer in an interface on a path of its own.
-func TestUnmarshalJSONChecksTheTypeOfLargeIntegers(t *testing.T) {
-	t.Parallel()
-	err := codec.UnmarshalJSON([]byte(`{"F":[9007199254740993]}`), newOfSameType(withTag("€", []any{})))
-	require.Equal(t, codec.UsesJSONv2, err != nil, err)
 }
 
 func TestFormatOptionIsRejectedFromGo127(t *testing.T) {

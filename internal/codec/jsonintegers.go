@@ -48,14 +48,11 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	return distinct
 }
 
-// UnmarshalJSON is like DecodeJSON, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
+// UnmarshalJSON is like json.Unmarshal, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
 // first of int64, uint64 and json.Number that can hold it. See MarkIntegers for literals that may stand for a float64.
 func UnmarshalJSON(text []byte, v any) error {
 	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
-		return DecodeJSON(text, v)
-	}
-	if err := checkDecodesAlike(text, v); err != nil {
-		return err
+		return json.Unmarshal(text, v)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()

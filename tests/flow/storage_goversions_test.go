@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/codec"
 )
@@ -14,6 +15,41 @@ import (
 // Go 1.26 stores the field as Price, and Go 1.27 as €.
 type renamedByGo127 struct {
 	Price int `json:"€"`
+}
+
+func TestTypeThatGo127ChangesCannotBeRegistered(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, check := f.engine(flow.Options{}), require.NotPanics
+		if codec.UsesJSONv2 {
+			check = require.Panics
+		}
+		check(t, func() { flow.Register[renamedByGo127, int](e, "in", nil) })
+		check(t, func() { flow.Register[int, renamedByGo127](e, "out", nil) })
+		check(t, func() {
+			flow.RegisterAction(e, "charge", func(context.Context, int) (out renamedByGo127, _ error) { return out, nil },
+				func(context.Context, int, renamedByGo127) error { return nil })
+		})
+	})
+}
+
+func TestResultThatGo127WouldMisreadIsDamaged(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
+			_, err := flow.Step(c, "price", func(context.Context) (map[string]int, error) { return map[string]int{"Price": 5}, nil })
+			return 0, err
+		})
+		f.drain(e)
+
+		var read renamedByGo127
+		err := f.describe(e, "run").Checkpoints[0].Decode(&read)
+
+		if codec.UsesJSONv2 {
+			require.ErrorIs(t, err, mongostore.ErrDamaged)
+			return
+		}
+		require.NoError(t, err)
+		require.Equal(t, 5, read.Price)
+	})
 }
 
 // A rebuild with Go 1.27 must not fail a step after its effect, pass over a signal or lose a reply.
@@ -26,15 +62,6 @@ func TestTypeThatGo127ChangesStopsARunBeforeItsEffect(t *testing.T) {
 	for name, startRun := range map[string]func(*flow.Engine, effectFunc) error{
 		"Step": func(e *flow.Engine, effect effectFunc) error {
 			return procedure(e, func(c *flow.Context) error { _, err := flow.Step(c, "charge", effect); return err })
-		},
-		"Action": func(e *flow.Engine, effect effectFunc) error {
-			charge := flow.RegisterAction(e, "charge", func(ctx context.Context, _ int) (renamedByGo127, error) { return effect(ctx) },
-				func(context.Context, int, renamedByGo127) error { return nil })
-			return procedure(e, func(c *flow.Context) error { _, err := charge.Do(c, "charge", 1); return err })
-		},
-		"Result": func(e *flow.Engine, effect effectFunc) error {
-			_, err := registerFunc(e, func(*flow.Context) (renamedByGo127, error) { return effect(t.Context()) }).Start(t.Context(), "run", 0)
-			return err
 		},
 		"WaitForSignal": func(e *flow.Engine, _ effectFunc) error {
 			return procedure(e, func(c *flow.Context) error {
