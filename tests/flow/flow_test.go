@@ -7,7 +7,9 @@
 //   - cancel: Cancel, Terminate, deadlines, interruptible steps and compensation
 //   - replay: names of calls, deploys, versions, blocked runs and the cache of checkpoints
 //   - run: delays, results, labels, pauses, reruns, failing runs, Resume, Delete and ContinueAsNew
-//   - repair: Rewind and ResolveStep
+//   - action, payment: actions and their undos; steps with IgnoreCancel that a deploy hides
+//   - state, request: SetState; Ask and Answer
+//   - rewind, resolve, repair: Rewind; ResolveStep; crashes, sizes and codecs of both
 //   - stream, limits, schedule, retention: the features with those names
 //   - lease: lost leases, crashes, stalled engines and commits that take the lease
 //   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown
