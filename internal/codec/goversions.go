@@ -16,7 +16,25 @@ import (
 // Go 1.27 has a new encoding/json, which gives a few tags and methods another meaning. A program that is rebuilt with it would
 // silently drop or misread stored data. So the checks in this file reject those types, from Go 1.27 only.
 
-const differsInGo127 = ", which encoding/json treats differently from Go 1.27 on"
+const differsInGo127 = ", which encoding/json treats differently in Go 1.27"
+
+// The first releases of Go 1.27 have two further differences, which later ones have reverted.
+var (
+	marshalsStringKeys = func() bool {
+		text, _ := json.Marshal(map[emptyText]int{"a": 0})
+		return string(text) != `{"a":0}`
+	}()
+	losesQuotedNull = func() bool {
+		var v struct {
+			S string `json:",string"`
+		}
+		return json.Unmarshal([]byte(`{"S":"\"null\""}`), &v) != nil || v.S != "null"
+	}()
+)
+
+type emptyText string
+
+func (emptyText) MarshalText() ([]byte, error) { return nil, nil }
 
 // DecodeJSON is like json.Unmarshal, but fails if an earlier version of Go could decode text to another value.
 func DecodeJSON(text []byte, v any) error {
@@ -52,7 +70,7 @@ type versionInfo struct {
 
 func (i versionInfo) problemWith(text []byte) string {
 	for _, name := range i.quotedStrings {
-		if i.problem == "" && bytes.Contains(text, []byte(`"`+name+`":"\"null\""`)) { // Go 1.27 decodes this as ""
+		if i.problem == "" && losesQuotedNull && bytes.Contains(text, []byte(`"`+name+`":"\"null\""`)) {
 			return fmt.Sprintf(`has the text "null" with the option "string" in %q%s`, name, differsInGo127)
 		}
 	}
@@ -141,9 +159,9 @@ func methodProblem(t reflect.Type, newer, older method) string {
 	return fmt.Sprintf("has the method %s of %s without a matching %s in %s%s", newer.name, owner, older.name, t, differsInGo127)
 }
 
-// hasTextForStringKey reports whether map keys of type t are written by MarshalText from Go 1.27, and as they are before.
+// hasTextForStringKey reports whether map keys of type t are written by MarshalText, which Go 1.26 does not call for them.
 func hasTextForStringKey(t reflect.Type) bool {
-	return t.Kind() == reflect.String && t.Implements(textMarshalerType)
+	return marshalsStringKeys && t.Kind() == reflect.String && t.Implements(textMarshalerType)
 }
 
 // versionChecker applies GoVersionProblem to a value and to the values in its interfaces, and checks its map keys.

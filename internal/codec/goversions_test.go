@@ -112,7 +112,7 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		{value: []map[int]bool{nil, {9: true, 10: false}}, go126: `[null,{"10":false,"9":true}]`},
 		{value: map[time.Time]time.Duration{noon: time.Second}, go126: `{"2026-01-02T12:00:00.000000005Z":1000000000}`},
 		{value: map[netip.Addr]*big.Int{loopback: big.NewInt(5)}, go126: `{"::1":5}`},
-		{value: map[currency]currency{"eur": "usd"}, go126: `{"eur":"USD"}`, go127: `{"EUR":"USD"}`},
+		{value: currency("usd"), go126: `"USD"`},
 		{value: map[plainKey]int{"a": 1}, go126: `{"a":1}`},
 		{value: day{noon}, go126: `"2026-01-02T12:00:00.000000005Z"`},
 		{value: struct{ netip.Addr }{loopback}, go126: `"::1"`},
@@ -140,7 +140,8 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
 		for _, text := range []string{s.go126, cmp.Or(s.go127, s.go126)} {
 			decoded := newOfSameType(s.value)
-			require.NoError(t, codec.DecodeJSON([]byte(text), decoded), text)
+			require.NoError(t, codec.CheckDecodesAlike([]byte(text), decoded), text)
+			require.NoError(t, codec.UnmarshalJSON([]byte(text), decoded), text)
 			require.Equal(t, s.value, reflect.ValueOf(decoded).Elem().Interface(), text)
 		}
 	}
@@ -159,7 +160,6 @@ func TestTypesThatChangedMeaningAreRejectedFromGo127(t *testing.T) {
 		{storedJSON{withTag(",embed", map[string]int{"a": 1}), `{"F":{"a":1}}`, `{"a":1}`}, "has the tag"},
 		{storedJSON{withTag(",string omitempty", "a"), `{"F":"a"}`, `{"F":"\"a\""}`}, "has the tag"},
 		{storedJSON{withTag(",string", trimmed("a")), `{"F":"\"a\""}`, ""}, "has the tag"},
-		{storedJSON{withTag(",string", "null"), `{"F":"\"null\""}`, ""}, `has the text "null"`},
 		{storedJSON{struct {
 			parsed `json:"p"`
 		}{parsed{1}}, `{"p":{"N":1}}`, `{}`}, "has the tag"},
@@ -187,14 +187,28 @@ func TestFormatOptionIsRejectedFromGo127(t *testing.T) {
 	require.Contains(t, fmt.Sprint(err), ifJSONv2("has the tag", "<nil>"))
 }
 
-func TestMapKeyThatMarshalTextLosesIsRejectedFromGo127(t *testing.T) {
+// Only the first releases of Go 1.27 call MarshalText for a string key.
+func TestMapKeyIsRejectedOnlyIfMarshalTextLosesIt(t *testing.T) {
 	t.Parallel()
-	s := storedJSON{map[redacted]int{"a": 1}, `{"a":1}`, `{"***":1}`}
-	require.Equal(t, codec.UsesJSONv2, codec.JSONTextProblem(s.requireEncodes(t), s.value) != "")
+	value := map[redacted]int{"a": 1}
+	text, err := json.Marshal(value)
+	require.NoError(t, err)
+	require.Equal(t, string(text) != `{"a":1}`, codec.JSONTextProblem(text, value) != "", "%s", text)
 	var decoded map[redacted]int
-	require.NoError(t, codec.DecodeJSON([]byte(s.go126), &decoded))
-	require.Equal(t, s.value, decoded)
+	require.NoError(t, codec.DecodeJSON([]byte(`{"a":1}`), &decoded))
+	require.Equal(t, value, decoded)
 	require.Empty(t, jsonProblem(t, map[currency]int{"Eur": 1}), "every version reads the key as eur")
+}
+
+// Only the first releases of Go 1.27 read this text as an empty string.
+func TestQuotedNullIsRejectedOnlyIfItWouldBeLost(t *testing.T) {
+	t.Parallel()
+	value, text := withTag(",string", "null"), []byte(`{"F":"\"null\""}`)
+	decoded := newOfSameType(value)
+	require.NoError(t, json.Unmarshal(text, decoded))
+	isLost := reflect.ValueOf(decoded).Elem().Interface() != value
+	require.Equal(t, isLost, codec.JSONTextProblem(text, value) != "")
+	require.Equal(t, isLost, codec.DecodeJSON(text, decoded) != nil)
 }
 
 func TestInvalidUTF8IsFoundBehindAnEscapeInEveryGoVersion(t *testing.T) {
