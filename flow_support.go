@@ -161,19 +161,11 @@ func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, 
 
 // Decode reverses Encode. Unlike the default Codec, it keeps big integers in interfaces.
 func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
-	if f.usesJSON {
-		if err := codec.CheckDecodesAlike(data, v); err != nil {
-			return err
-		}
-	}
 	if isJSON || f.usesJSON {
 		return codec.UnmarshalJSON(data, v)
 	}
 	return f.cfg.Codec.Unmarshal(data, v)
 }
-
-// UsesJSON reports whether the store has the default Codec.
-func (f flowSupport) UsesJSON() bool { return f.usesJSON }
 
 // Carry returns the result of Config.Carry, within its limits.
 func (f flowSupport) Carry(ctx context.Context, id string) map[string]string {

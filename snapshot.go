@@ -165,7 +165,7 @@ func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents
 		return nil
 	}
 	own := c.Data
-	c.Data = jsonmerge.Merge(stored.text, own, jsonMergeTypeOf(exe))
+	c.Data = jsonmerge.Merge(codec.ToCurrentForm(stored.text, reflect.TypeOf(exe)), own, jsonMergeTypeOf(exe))
 	if !bytes.Equal(c.Data, own) {
 		keepSearchLabelsOfNewerRelease(c, h, exe, own)
 	}

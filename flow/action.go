@@ -36,7 +36,6 @@ type registeredAction struct {
 // does each undo. The names of all actions that a run may have to undo count toward the 16 MiB of the run's document.
 //
 // RegisterAction panics if an argument is nil or invalid, if another action has the name, or if Run or Drain is in progress.
-// Like Register, it also panics if the JSON of In or Out depends on the version of Go.
 func RegisterAction[In, Out any](
 	e *Engine, name string, do func(context.Context, In) (Out, error), undo func(context.Context, In, Out) error, opts ...StepOptions,
 ) *Action[In, Out] {
@@ -47,7 +46,6 @@ func RegisterAction[In, Out any](
 	if err != nil {
 		panic(fmt.Sprintf("flow: RegisterAction: %v", err))
 	}
-	panicIfTypesAreRejected[In, Out](e, "RegisterAction")
 	def := &registeredAction{opts: o}
 	def.do = func(ctx context.Context, runID string, input payload) (payload, error) {
 		in, err := decodeAs[In](e, input)

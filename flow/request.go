@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
@@ -29,7 +28,6 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 	if fn == nil {
 		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
 	}
-	c.blockIfTypeIsRejected("Answer", "reply", reflect.TypeFor[Out]())
 	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
 	if err == nil {
 		c.activation.publisher.addReply(c, number, fn(in))

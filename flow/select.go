@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
@@ -20,7 +19,7 @@ type Source interface{ source() source }
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
 // same T for the WaitForSignal or Answer that reads it. A request of Engine.Ask that does not decode is rejected and dropped.
 func OnSignal[T any](name string) Source {
-	return source{signalName: name, payloadType: reflect.TypeFor[T](), checkPayloadDecodes: checkPayloadDecodes[T]}
+	return source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
 }
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
@@ -58,7 +57,6 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 // source is a signal or a child that a call waits for. A nil *Child has the zero source, which validate rejects.
 type source struct {
 	signalName          string
-	payloadType         reflect.Type // set by OnSignal
 	checkPayloadDecodes func(*Engine, payload) error
 	child               *childRef
 }
@@ -101,7 +99,6 @@ func (c *Context) validateSources(sources []Source) []source {
 			field := fmt.Sprintf("sources[%d]", i)
 			c.blockIfInvalid("Select", cmp.Or(checked[i].validate(c, field), invalid(field, "must not repeat an earlier source")))
 		}
-		c.blockIfTypeIsRejected("Select", "payload", checked[i].payloadType)
 		isUsed[key] = true
 	}
 	return checked

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"reflect"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -134,7 +133,6 @@ func Transaction[T any](c *Context, name string, fn func(context.Context) (T, er
 func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, error), opts []StepOptions) (T, error) {
 	c.beginCall()
 	defer c.endCall()
-	c.blockIfTypeIsRejected("Step", "result", reflect.TypeFor[T]())
 	if fn != nil {
 		s.fn = func(ctx context.Context) (payload, error) {
 			v, err := fn(ctx)

@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"reflect"
 	"time"
 
 	"github.com/execstore/mongostore/internal/document"
@@ -29,7 +28,6 @@ func receiveSignal[T any](c *Context, caller, name string, timeout time.Duration
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid(caller, validateName("name", name))
-	c.blockIfTypeIsRejected(caller, "payload", reflect.TypeFor[T]())
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
 	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}

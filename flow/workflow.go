@@ -17,10 +17,8 @@ type workflowFunc func(c *Context, input payload) (payload, error)
 // Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
 // runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s until another engine takes it.
 //
-// Register panics if name is invalid or taken, or if Run or Drain is in progress. From Go 1.27, it also panics if the JSON of In or Out
-// depends on the version of Go; see docs/snapshots.md#go-versions.
+// Register panics if name is invalid or taken, or if Run or Drain is in progress.
 func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, error)) *Workflow[In, Out] {
-	panicIfTypesAreRejected[In, Out](e, "Register")
 	var def workflowFunc
 	if fn != nil {
 		def = func(c *Context, input payload) (payload, error) {

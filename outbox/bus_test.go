@@ -14,7 +14,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -61,15 +60,6 @@ var busTests = tests{
 		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[emptyTypePayload], outbox.SubscribeOptions{}))
 		refused("EventType", outbox.Subscribe(bus, "h", noopHandler[panickingPayload], outbox.SubscribeOptions{}))
 		refused("Payload", outbox.Subscribe(bus, "h", noopHandler[outbox.Payload], outbox.SubscribeOptions{}))
-		type renamedByGo127 struct {
-			placed
-			Price int `json:"€"`
-		}
-		if err := outbox.Subscribe(bus, "r", noopHandler[renamedByGo127], outbox.SubscribeOptions{}); codec.UsesJSONv2 {
-			refused("Payload", err)
-		} else {
-			require.NoError(t, err)
-		}
 		for field, opts := range map[string]outbox.SubscribeOptions{
 			"Concurrency": {Concurrency: -1}, "Concurrency ": {Concurrency: 1001},
 			"Timeout": {Timeout: -1}, "Timeout ": {Timeout: 200 * 24 * time.Hour},
@@ -261,6 +251,22 @@ var busTests = tests{
 		require.Equal(t, []string{"o-1"}, got.list())
 		require.Equal(t, "dead", b.status(t, "h:bad"))
 		require.Contains(t, b.doc(t, "h:bad").Lookup("last_error").StringValue(), "decode the payload")
+	},
+
+	"EventOfAnotherGoVersionIsTheSameEvent": func(t *testing.T, b *bundle) {
+		type priced struct {
+			placed
+			Price int `json:"€"`
+		}
+		bus, prices := b.newBus(t, outbox.BusConfig{}), make(chan int, 2)
+		handle := func(_ context.Context, e outbox.Event[priced]) error { prices <- e.Payload.Price; return nil }
+		require.NoError(t, outbox.Subscribe(bus, "h", handle, outbox.SubscribeOptions{}))
+		for _, name := range []string{"Price", "€"} { // as Go 1.26 and Go 1.27 write the field
+			b.append(t, outbox.Message{ID: name, Type: "placed", Payload: map[string]any{"order": "o-1", name: 5}, Handlers: []string{"h"}})
+			b.publish(t, bus, outbox.PublishOptions{ID: name}, priced{placed{Order: "o-1"}, 5})
+		}
+		require.Equal(t, 2, drain(t, bus))
+		require.Equal(t, []int{5, 5}, []int{<-prices, <-prices})
 	},
 
 	"KnownIDIsNotStoredAgain": func(t *testing.T, b *bundle) {

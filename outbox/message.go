@@ -51,6 +51,7 @@ const (
 type encodedMessage struct {
 	indexInAppendCall          int // position of the message in the Append call
 	id, eventType, orderingKey string
+	payloadType                reflect.Type
 	handlers                   []string
 	dueAt                      time.Time
 	eventDoc                   bson.Raw         // the event document
@@ -115,7 +116,9 @@ func (m Message) encode(now time.Time) (encodedMessage, error) {
 	if !m.NotBefore.IsZero() {
 		due = m.NotBefore.UTC().Truncate(time.Millisecond)
 	}
-	return encodedMessage{id: m.ID, eventType: m.Type, orderingKey: m.Key, handlers: m.Handlers, dueAt: due, eventDoc: raw}, nil
+	return encodedMessage{
+		id: m.ID, eventType: m.Type, payloadType: reflect.TypeOf(m.Payload), orderingKey: m.Key, handlers: m.Handlers, dueAt: due, eventDoc: raw,
+	}, nil
 }
 
 // mergeDuplicate adds the handlers of another message with the same event ID.
@@ -150,10 +153,15 @@ func (e encodedMessage) firstFieldDifferingFromEvent(event bson.Raw) (field stri
 		return "Type"
 	case rawbson.String(event.Lookup("key")) != e.orderingKey:
 		return "Key"
-	case !equalJSON(rawbson.String(event.Lookup("payload")), rawbson.String(e.eventDoc.Lookup("payload"))):
+	case !equalJSON(e.payloadOf(event), e.payloadOf(e.eventDoc)):
 		return "Payload"
 	}
 	return ""
+}
+
+// payloadOf returns the payload of an event document in a form that does not depend on the version of Go that wrote it.
+func (e encodedMessage) payloadOf(event bson.Raw) string {
+	return string(codec.ToCurrentForm([]byte(rawbson.String(event.Lookup("payload"))), e.payloadType))
 }
 
 // hasConflictingDuplicates reports whether the messages merged into e differ in type, key or payload.

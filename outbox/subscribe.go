@@ -118,8 +118,8 @@ type subscription struct {
 // publishes must subscribe all handlers.
 //
 // Returns ErrInvalid if b is nil or already running; if id is empty, contains a colon, is not valid UTF-8 or
-// is already subscribed; if T's EventType is empty or panics on a zero value; if a field of opts is
-// invalid; or if T's JSON depends on the version of Go (see docs/snapshots.md).
+// is already subscribed; if T's EventType is empty or panics on a zero value; or if a field of opts is
+// invalid.
 func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) error, opts SubscribeOptions) error {
 	if b == nil {
 		return invalid("b", "must not be nil")
@@ -130,9 +130,6 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	}
 	sub := &subscription{bus: b, handlerID: id, opts: opts, deliveriesInTxn: map[*Delivery]bool{}, leaseRenewalsInFlight: map[*Delivery][]chan struct{}{}}
 	if h != nil {
-		if reason := codec.GoVersionProblem(reflect.TypeFor[T](), nil); reason != "" { // every delivery would become a dead letter
-			return invalid("Payload", reason)
-		}
 		sub.handlerFunc = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published
 				return mongostore.Permanent(fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ))

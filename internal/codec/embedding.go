@@ -112,7 +112,7 @@ func JSONKey(f reflect.StructField) string {
 // or "". Such a method would ignore the struct's other fields.
 func inheritedMarshalMethod(st reflect.Type) string {
 	for _, m := range []method{marshalJSON, unmarshalJSON, marshalText, unmarshalText, marshalJSONTo, unmarshalJSONFrom} {
-		if m.isIn(st) && !declaresMethod(st, m.find) {
+		if reflect.PointerTo(st).Implements(m.iface) && !declaresMethod(st, m.find) {
 			return m.name
 		}
 	}

@@ -2,217 +2,127 @@ package codec
 
 import (
 	"bytes"
-	"cmp"
-	"encoding"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"reflect"
-	"regexp"
+	"slices"
 	"strings"
-	"sync"
 )
 
-// Go 1.27 has a new encoding/json, which gives a few tags and methods another meaning. A program that is rebuilt with it would
-// silently drop or misread stored data. So the checks in this file reject those types, from Go 1.27 only.
+// Go 1.26 ignores the tags `json:"€"` and `json:",embed"`, and Go 1.27 obeys them. Each version would silently read such a field of the
+// other as zero. So this file converts stored JSON to the form of the running version before it is decoded.
 
-const differsInGo127 = ", which encoding/json treats differently in Go 1.27"
-
-// The first releases of Go 1.27 have two further differences, which later ones have reverted.
-var (
-	marshalsStringKeys = func() bool {
-		text, _ := json.Marshal(map[emptyText]int{"a": 0})
-		return string(text) != `{"a":0}`
-	}()
-	losesQuotedNull = func() bool {
-		var v struct {
-			S string `json:",string"`
-		}
-		return json.Unmarshal([]byte(`{"S":"\"null\""}`), &v) != nil || v.S != "null"
-	}()
-)
-
-type emptyText string
-
-func (emptyText) MarshalText() ([]byte, error) { return nil, nil }
-
-// DecodeJSON is like json.Unmarshal, but fails if an earlier version of Go could decode text to another value.
+// DecodeJSON is like json.Unmarshal, but also reads the form that another version of Go writes.
 func DecodeJSON(text []byte, v any) error {
-	if err := CheckDecodesAlike(text, v); err != nil {
-		return err
-	}
-	return json.Unmarshal(text, v)
+	return json.Unmarshal(ToCurrentForm(text, reflect.TypeOf(v)), v)
 }
 
-// CheckDecodesAlike returns an error if an earlier version of Go could decode text to another value than this version.
-func CheckDecodesAlike(text []byte, v any) error {
-	if reason := GoVersionProblem(reflect.TypeOf(v), text); reason != "" {
-		return errors.New("the value " + reason)
-	}
-	return nil
-}
-
-// GoVersionProblem returns why this version of Go and an earlier one disagree on the JSON of type t, or "". text is the JSON of
-// a value, or nil. The reason is worded to follow a field name in an error message.
-func GoVersionProblem(t reflect.Type, text []byte) string {
-	if !UsesJSONv2 || t == nil {
-		return ""
-	}
-	return versionInfoOf(t).problemWith(text)
-}
-
-// versionInfo describes a type together with the types that encoding/json reaches from it.
-type versionInfo struct {
-	problem        string
-	quotedStrings  []string // the JSON names of the string fields with the tag option "string"
-	dependsOnValue bool     // the type has an interface, or map keys for which hasTextForStringKey is true
-}
-
-func (i versionInfo) problemWith(text []byte) string {
-	for _, name := range i.quotedStrings {
-		if i.problem == "" && losesQuotedNull && bytes.Contains(text, []byte(`"`+name+`":"\"null\""`)) {
-			return fmt.Sprintf(`has the text "null" with the option "string" in %q%s`, name, differsInGo127)
-		}
-	}
-	return i.problem
-}
-
-var versionInfoCache sync.Map // keyed by reflect.Type
-
-func versionInfoOf(t reflect.Type) versionInfo {
-	cached, ok := versionInfoCache.Load(t)
-	if !ok {
-		var info versionInfo
-		info.add(t, map[reflect.Type]bool{})
-		cached, _ = versionInfoCache.LoadOrStore(t, info)
-	}
-	return cached.(versionInfo)
-}
-
-func (i *versionInfo) add(t reflect.Type, seen map[reflect.Type]bool) {
-	if seen[t] {
-		return
-	}
-	seen[t] = true
-	i.problem = cmp.Or(i.problem, methodProblem(t, marshalJSONTo, marshalJSON), methodProblem(t, unmarshalJSONFrom, unmarshalJSON))
-	if HasJSONMarshaler(reflect.PointerTo(t)) {
-		return
-	}
-	i.problem = cmp.Or(i.problem, methodProblem(t, appendText, marshalText))
-	if marshalText.isIn(t) {
-		return
-	}
-	switch t.Kind() {
-	case reflect.Interface:
-		i.dependsOnValue = true
-	case reflect.Pointer, reflect.Slice, reflect.Array:
-		i.add(t.Elem(), seen)
-	case reflect.Map:
-		i.problem = cmp.Or(i.problem, methodProblem(derefType(t.Key()), appendText, marshalText)) // a key's MarshalJSON is never called
-		i.dependsOnValue = i.dependsOnValue || hasTextForStringKey(t.Key())
-		i.add(t.Elem(), seen)
-	case reflect.Struct:
-		for index := range t.NumField() {
-			if f := t.Field(index); isJSONField(f) {
-				i.addTag(t, f)
-				i.add(f.Type, seen)
-			}
-		}
-	}
-}
-
-var (
-	// Before Go 1.27, a name with any other character is ignored, and the field is stored under its Go name.
-	portableName = regexp.MustCompile(`^[\pL\p{Nd}!#$%&()*+\-./:;<=>?@\[\]^_{|}~ ]*(,|$)`)
-	// Before Go 1.27, these options are ignored. That includes "string" with more text before the next comma.
-	formatOrMisspelledOption = regexp.MustCompile(`,(format:[\pL_']|string[^,\pL\pN_])`)
-	embedOption              = regexp.MustCompile(`,embed\b`)
-)
-
-func (i *versionInfo) addTag(st reflect.Type, f reflect.StructField) {
-	tag, t := f.Tag.Get("json"), derefType(f.Type)
-	isEmbeddedAnyway := f.Anonymous && t.Kind() == reflect.Struct && strings.HasPrefix(tag, ",")
-	differs := !portableName.MatchString(tag) || formatOrMisspelledOption.MatchString(tag) ||
-		embedOption.MatchString(tag) && !isEmbeddedAnyway
-	if t.Kind() == reflect.String && strings.Contains(tag+",", ",string,") && !HasJSONMarshaler(reflect.PointerTo(t)) && !marshalText.isIn(t) {
-		i.quotedStrings = append(i.quotedStrings, JSONKey(f))
-		differs = differs || unmarshalJSON.isIn(t) || unmarshalText.isIn(t) // Go 1.27 passes the extra quotes to the method
-	}
-	if !f.IsExported() && tag != "" && tag[0] != ',' { // Go 1.27 omits an unexported embedded struct with a name and such methods
-		differs = differs || marshalingSupportOf(t) != defaultMarshaling
-	}
-	if differs && i.problem == "" {
-		i.problem = fmt.Sprintf("has the tag `json:%q` on %s.%s%s", tag, st, f.Name, differsInGo127)
-	}
-}
-
-// methodProblem reports a method of t that Go 1.27 calls in place of older, unless the two are presumably equivalent because one
-// type declares both. A type that declares a JSON method of Go 1.27 itself is meant for that version, and is accepted too.
-func methodProblem(t reflect.Type, newer, older method) string {
-	if !newer.isIn(t) {
-		return ""
-	}
-	owner := newer.declaringType(t)
-	if older.isIn(t) && older.declaringType(t) == owner || owner == t && newer.name != appendText.name {
-		return ""
-	}
-	return fmt.Sprintf("has the method %s of %s without a matching %s in %s%s", newer.name, owner, older.name, t, differsInGo127)
-}
-
-// hasTextForStringKey reports whether map keys of type t are written by MarshalText, which Go 1.26 does not call for them.
-func hasTextForStringKey(t reflect.Type) bool {
-	return marshalsStringKeys && t.Kind() == reflect.String && t.Implements(textMarshalerType)
-}
-
-// versionChecker applies GoVersionProblem to a value and to the values in its interfaces, and checks its map keys.
-type versionChecker struct {
-	visitedRefs
-	text []byte
-}
-
-func (c versionChecker) findProblem(v reflect.Value) (reason string) {
-	if !v.IsValid() {
-		return ""
-	}
-	info := versionInfoOf(v.Type())
-	if reason = info.problemWith(c.text); reason != "" || !info.dependsOnValue {
-		return reason
-	}
-	switch kind := v.Kind(); {
-	case kind == reflect.Interface, kind == reflect.Pointer && c.tryMarkVisited(v, 1):
-		return c.findProblem(v.Elem())
-	case kind == reflect.Struct:
-		for i := 0; i < v.NumField() && reason == ""; i++ {
-			if isJSONField(v.Type().Field(i)) {
-				reason = c.findProblem(v.Field(i))
-			}
-		}
-	case kind == reflect.Array, kind == reflect.Slice && c.tryMarkVisited(v, v.Len()):
-		for i := 0; i < v.Len() && reason == ""; i++ {
-			reason = c.findProblem(v.Index(i))
-		}
-	case kind == reflect.Map && c.tryMarkVisited(v, v.Len()):
-		hasText := hasTextForStringKey(v.Type().Key()) && v.CanInterface()
-		for entries := v.MapRange(); reason == "" && entries.Next(); {
-			if hasText && isChangedByMarshalText(entries.Key()) {
-				return fmt.Sprintf("has a map key that is changed by the method MarshalText of %s%s", v.Type().Key(), differsInGo127)
-			}
-			reason = c.findProblem(entries.Value())
-		}
-	}
-	return reason
-}
-
-// isChangedByMarshalText reports whether the text of a string key decodes neither to the key, nor as the plain key would.
-func isChangedByMarshalText(key reflect.Value) bool {
-	decode := func(text string) string {
-		decoded := reflect.New(key.Type())
-		if u, ok := decoded.Interface().(encoding.TextUnmarshaler); ok && u.UnmarshalText([]byte(text)) == nil {
-			return decoded.Elem().String()
-		}
+// ToCurrentForm returns text, the JSON of a value of type t, with each struct field where this version of Go reads it. A field that is there
+// already stays as it is, and so does the JSON of a type that unmarshals itself.
+func ToCurrentForm(text []byte, t reflect.Type) []byte {
+	if !dependsOnGoVersion(t) || !json.Valid(text) {
 		return text
 	}
-	text, _ := key.Interface().(encoding.TextMarshaler).MarshalText() // encoding/json has already reported an error
-	decoded := decode(string(text))
-	return decoded != key.String() && decoded != decode(key.String())
+	value := bytes.TrimLeft(text, jsonSpace)
+	return slices.Concat(text[:len(text)-len(value)], convertValue(value, t)) // keeps the whitespace of MarkIntegers
+}
+
+func convertValue(value []byte, t reflect.Type) []byte {
+	switch {
+	case !dependsOnGoVersion(t) || HasJSONUnmarshaler(reflect.PointerTo(t)):
+		return value
+	case t.Kind() == reflect.Pointer:
+		return convertValue(value, t.Elem())
+	case t.Kind() == reflect.Struct && value[0] == '{':
+		layout := layoutOf(t)
+		members := layout.moveMembers(splitMembers(value))
+		for i, m := range members {
+			members[i].value = convertValue(m.value, layout.current.readerOf(m.name).typ)
+		}
+		return joinMembers('{', members)
+	case t.Kind() != reflect.Struct && (value[0] == '{' || value[0] == '['):
+		items := splitMembers(value)
+		for i, item := range items {
+			items[i].value = convertValue(item.value, t.Elem())
+		}
+		return joinMembers(value[0], items)
+	}
+	return value
+}
+
+// moveMembers renames, flattens or nests the members of an object that only the other version of Go reads.
+func (l structLayout) moveMembers(members []jsonMember) (moved []jsonMember) {
+	present := make(namedFields, len(members))
+	for i, m := range members {
+		if l.otherOnly.named(m.name).typ == nil {
+			present[i] = l.current.readerOf(m.name)
+		}
+	}
+	for _, m := range members {
+		from := l.otherOnly.named(m.name)
+		switch to := l.current.overlapping(from); {
+		case to.typ == nil || present.overlapping(from).typ != nil:
+			moved = append(moved, m)
+		case to.path == from.path:
+			moved = append(moved, jsonMember{to.name, m.value})
+		case strings.HasPrefix(from.path, to.path):
+			moved = nestMember(moved, m, to.name)
+		case m.value[0] == '{':
+			moved = append(moved, slices.DeleteFunc(splitMembers(convertValue(m.value, from.typ)), func(inner jsonMember) bool {
+				reader := l.current.readerOf(inner.name)
+				return reader.typ != nil && !reader.overlaps(from) // the member would overwrite a field that hides it
+			})...)
+		}
+	}
+	return moved
+}
+
+// nestMember adds m to the object that members has under the given name.
+func nestMember(members []jsonMember, m jsonMember, name string) []jsonMember {
+	i := slices.IndexFunc(members, func(outer jsonMember) bool { return outer.name == name })
+	if i < 0 {
+		return append(members, jsonMember{name, joinMembers('{', []jsonMember{m})})
+	}
+	members[i].value = joinMembers('{', append(splitMembers(members[i].value), m))
+	return members
+}
+
+// jsonMember is a member of a JSON object, or an item of an array.
+type jsonMember struct {
+	name  string
+	value json.RawMessage
+}
+
+// splitMembers parses an object or an array. The JSON is valid, so the decoder cannot fail.
+func splitMembers(container []byte) (members []jsonMember) {
+	decoder := json.NewDecoder(bytes.NewReader(container))
+	for _, _ = decoder.Token(); decoder.More(); {
+		var m jsonMember
+		if container[0] == '{' {
+			name, _ := decoder.Token()
+			m.name, _ = name.(string)
+		}
+		_ = decoder.Decode(&m.value)
+		members = append(members, m)
+	}
+	return members
+}
+
+func joinMembers(bracket byte, members []jsonMember) []byte {
+	text := bytes.NewBuffer([]byte{bracket})
+	names := json.NewEncoder(text)
+	names.SetEscapeHTML(false)
+	for i, m := range members {
+		if i > 0 {
+			text.WriteByte(',')
+		}
+		if bracket == '{' {
+			_ = names.Encode(m.name)         // a string always encodes
+			text.Bytes()[text.Len()-1] = ':' // replaces the encoder's newline
+		}
+		text.Write(m.value)
+	}
+	if bracket == '{' {
+		return append(text.Bytes(), '}')
+	}
+	return append(text.Bytes(), ']')
 }

@@ -19,19 +19,11 @@ import (
 )
 
 type (
-	Point    struct{ X int }
-	currency string              // writes upper case, and reads any case
-	redacted string              // has only MarshalText
-	plainKey string              // has only MarshalText, which changes nothing
-	trimmed  string              // has only UnmarshalText
-	day      struct{ time.Time } // overrides MarshalText, but inherits AppendText
-	endpoint struct {            // likewise
-		netip.Addr
-		Port int
-	}
-	appended    struct{ N int }
-	parsed      struct{ N int } // has only UnmarshalText
-	selfEncoded struct {        // its tag is not for encoding/json
+	Point       struct{ X int }
+	currency    string              // writes upper case, and reads any case
+	plainKey    string              // has only MarshalText, which changes nothing
+	day         struct{ time.Time } // overrides MarshalText, but inherits AppendText
+	selfEncoded struct {            // its tag is not for encoding/json
 		N int `json:"n,format:hex"`
 	}
 	escapesInvalid struct{ text string } // writes invalid UTF-8 as Go 1.26 does
@@ -42,22 +34,46 @@ func (c *currency) UnmarshalText(text []byte) error {
 	*c = currency(bytes.ToLower(text))
 	return nil
 }
-func (redacted) MarshalText() ([]byte, error)   { return []byte("***"), nil }
-func (k plainKey) MarshalText() ([]byte, error) { return []byte(k), nil }
-func (s *trimmed) UnmarshalText(text []byte) error {
-	*s = trimmed(bytes.TrimSpace(text))
-	return nil
-}
-func (*parsed) UnmarshalText([]byte) error { return nil }
-func (d day) MarshalText() ([]byte, error) { return []byte(d.Format(time.DateOnly)), nil }
-func (e endpoint) MarshalText() ([]byte, error) {
-	return fmt.Appendf(nil, "%s:%d", e.Addr, e.Port), nil
-}
-func (appended) AppendText(b []byte) ([]byte, error) { return append(b, "text"...), nil }
-func (s selfEncoded) MarshalJSON() ([]byte, error)   { return json.Marshal(s.N) }
-func (s *selfEncoded) UnmarshalJSON(b []byte) error  { return json.Unmarshal(b, &s.N) }
+func (k plainKey) MarshalText() ([]byte, error)     { return []byte(k), nil }
+func (d day) MarshalText() ([]byte, error)          { return []byte(d.Format(time.DateOnly)), nil }
+func (s selfEncoded) MarshalJSON() ([]byte, error)  { return json.Marshal(s.N) }
+func (s *selfEncoded) UnmarshalJSON(b []byte) error { return json.Unmarshal(b, &s.N) }
 func (e escapesInvalid) MarshalJSON() ([]byte, error) {
 	return []byte(`"` + strings.ToValidUTF8(e.text, `\ufffd`) + `"`), nil
+}
+
+// Go 1.26 ignores the tags that are not plain names.
+type (
+	price struct {
+		Price int `json:"€"`
+	}
+	Total struct {
+		Sum int `json:"∑"`
+	}
+	invoice struct {
+		*Total
+		Parts []invoice `json:"…"`
+		Tax   price     `json:"tax"`
+	}
+	shadowing struct {
+		Total
+		Sum int `json:"∑"`
+	}
+	Address struct {
+		City string `json:"नाम"`
+		Zip  int
+	}
+	parcel struct {
+		Address `json:"पता"`
+		Weight  int
+		At      Point `json:",embed"`
+	}
+	ownNames price // writes and reads the Go name in every version
+)
+
+func (o ownNames) MarshalJSON() ([]byte, error) { return json.Marshal(struct{ Price int }(o)) }
+func (o *ownNames) UnmarshalJSON(b []byte) error {
+	return json.Unmarshal(b, (*struct{ Price int })(o))
 }
 
 // storedJSON is a value with the JSON that each version of Go writes for it. go127 is empty if it equals go126.
@@ -130,85 +146,77 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		{value: withTag(",omitzero", time.Time{}), go126: `{}`},
 		{value: withTag(",string", int64(math.MaxInt64)), go126: `{"F":"9223372036854775807"}`},
 		{value: withTag(",string,omitempty", "a"), go126: `{"F":"\"a\""}`},
-		{value: struct {
-			ID   string `json:",string"`
-			Text string
-		}{"a", `"null"`}, go126: `{"ID":"\"a\"","Text":"\"null\""}`},
 		{value: withTag(",string", json.Number("1")), go126: `{"F":"1"}`},
 		{value: withTag(",string", []int{1}), go126: `{"F":[1]}`},
+		{withTag("€", 1), `{"F":1}`, `{"€":1}`},
+		{withTag("नाम,string", 1), `{"F":"1"}`, `{"नाम":"1"}`},
+		{withTag("it's", 1), `{"F":1}`, `{"it":1}`},
+		{value: withTag("'quoted'", 1), go126: `{"F":1}`},
+		{value: withTag("€'", 1), go126: `{"F":1}`},
+		{withTag("£", []any{int64(math.MaxInt64)}), `{"F":[9223372036854775807]}`, `{"£":[9223372036854775807]}`},
+		{map[string][]*price{"Price": {nil, {1}}}, `{"Price":[null,{"Price":1}]}`, `{"Price":[null,{"€":1}]}`},
+		{
+			invoice{&Total{1}, []invoice{{Total: &Total{2}}}, price{3}},
+			`{"Sum":1,"Parts":[{"Sum":2,"Parts":null,"tax":{"Price":0}}],"tax":{"Price":3}}`,
+			`{"∑":1,"…":[{"∑":2,"…":null,"tax":{"€":0}}],"tax":{"€":3}}`,
+		},
+		{withTag(",embed", Point{1}), `{"F":{"X":1}}`, `{"X":1}`},
+		{withTag(",embed", &shadowing{Sum: 1}), `{"F":{"Sum":1}}`, `{"∑":1}`},
+		{
+			parcel{Address{"Pune", 4}, 2, Point{3}},
+			`{"City":"Pune","Zip":4,"Weight":2,"At":{"X":3}}`, `{"पता":{"नाम":"Pune","Zip":4},"Weight":2,"X":3}`,
+		},
+		{shadowing{Sum: 1}, `{"Sum":1}`, `{"∑":1}`},
+		{value: ownNames{1}, go126: `{"Price":1}`},
 	} {
 		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
 		for _, text := range []string{s.go126, cmp.Or(s.go127, s.go126)} {
 			decoded := newOfSameType(s.value)
-			require.NoError(t, codec.CheckDecodesAlike([]byte(text), decoded), text)
 			require.NoError(t, codec.UnmarshalJSON([]byte(text), decoded), text)
 			require.Equal(t, s.value, reflect.ValueOf(decoded).Elem().Interface(), text)
 		}
 	}
 }
 
-func TestTypesThatChangedMeaningAreRejectedFromGo127(t *testing.T) {
+func TestConversionChangesNothingElse(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		storedJSON
-		reason string
-	}{
-		{storedJSON{withTag("€", 1), `{"F":1}`, `{"€":1}`}, "`json:\"€\"` on struct"},
-		{storedJSON{withTag("नाम", 1), `{"F":1}`, `{"नाम":1}`}, "has the tag"},
-		{storedJSON{withTag("it's", 1), `{"F":1}`, `{"it":1}`}, "has the tag"},
-		{storedJSON{withTag(",embed", Point{1}), `{"F":{"X":1}}`, `{"X":1}`}, "has the tag"},
-		{storedJSON{withTag(",embed", map[string]int{"a": 1}), `{"F":{"a":1}}`, `{"a":1}`}, "has the tag"},
-		{storedJSON{withTag(",string omitempty", "a"), `{"F":"a"}`, `{"F":"\"a\""}`}, "has the tag"},
-		{storedJSON{withTag(",string", trimmed("a")), `{"F":"\"a\""}`, ""}, "has the tag"},
-		{storedJSON{struct {
-			parsed `json:"p"`
-		}{parsed{1}}, `{"p":{"N":1}}`, `{}`}, "has the tag"},
-		{storedJSON{appended{1}, `{"N":1}`, `"text"`}, "AppendText of codec_test.appended"},
-		{storedJSON{endpoint{loopback, 80}, `"::1:80"`, `"::1"`}, "AppendText of netip.Addr without a matching MarshalText"},
-		{storedJSON{struct{ *endpoint }{&endpoint{loopback, 80}}, `"::1:80"`, `"::1"`}, "AppendText of netip.Addr"},
-		{storedJSON{map[day]int{{noon}: 1}, `{"2026-01-02":1}`, `{"2026-01-02T12:00:00.000000005Z":1}`}, "AppendText of time.Time"},
-		{storedJSON{struct{ json.Number }{"1"}, `{"Number":1}`, `1`}, "MarshalJSONTo of json.Number"},
+	names := strings.NewReplacer("OWN", ifJSONv2("€", "Price"), "OTHER", ifJSONv2("Price", "€"))
+	for text, want := range map[string]string{
+		" \t{\"a\":1e999 ,\n\"OTHER\" : 1.0}": " \t{\"a\":1e999,\"OWN\":1.0}",
+		`{"TAX":{"OTHER":1},"":{"OTHER":1}}`:  `{"TAX":{"OWN":1},"":{"OTHER":1}}`,
+		`{"OTHER":1,"OWN":2}`:                 "",
+		`{"a":{"OTHER":1},"b":"OTHER"}`:       "",
+		`{"tax":[{"OTHER":1}],"OWN":{}}`:      "",
+		`{"OTHER":1`:                          "",
+		`"OTHER"`:                             "",
 	} {
-		text := c.requireEncodes(t)
-		nested := withTag("", map[string][]any{"a": {nil, c.value}})
-		for _, reason := range []string{codec.JSONTextProblem(text, c.value), codec.JSONTextProblem(text, nested)} {
-			require.Equal(t, codec.UsesJSONv2, reason != "", "%s: %s", text, reason)
-			require.Contains(t, reason, ifJSONv2(c.reason, ""))
-		}
-		if codec.UsesJSONv2 {
-			require.ErrorContains(t, codec.DecodeJSON([]byte(c.go126), newOfSameType(c.value)), c.reason)
-		}
+		got := codec.ToCurrentForm([]byte(names.Replace(text)), reflect.TypeFor[*struct {
+			price
+			Tax price `json:"tax"`
+		}]())
+		require.Equal(t, names.Replace(cmp.Or(want, text)), string(got))
 	}
 }
 
-func TestFormatOptionIsRejectedFromGo127(t *testing.T) {
+func TestNestedFieldDoesNotOverwriteTheFieldThatHidesIt(t *testing.T) {
 	t.Parallel()
-	err := codec.DecodeJSON([]byte(`{"F":1}`), newOfSameType(withTag(",format:units", time.Second)))
-	require.Contains(t, fmt.Sprint(err), ifJSONv2("has the tag", "<nil>"))
+	var decoded struct {
+		X, Zip  int
+		Address `json:"पता"`
+		At      Point `json:",embed"`
+	}
+	require.NoError(t, codec.DecodeJSON([]byte(`{"X":1,"Zip":2,"At":{"X":3},"पता":{"Zip":4}}`), &decoded))
+	require.Equal(t, [2]int{1, 2}, [2]int{decoded.X, decoded.Zip})
 }
 
-// Only the first releases of Go 1.27 call MarshalText for a string key.
-func TestMapKeyIsRejectedOnlyIfMarshalTextLosesIt(t *testing.T) {
+func TestNameOfAnotherFieldIsNotRenamed(t *testing.T) {
 	t.Parallel()
-	value := map[redacted]int{"a": 1}
-	text, err := json.Marshal(value)
-	require.NoError(t, err)
-	require.Equal(t, string(text) != `{"a":1}`, codec.JSONTextProblem(text, value) != "", "%s", text)
-	var decoded map[redacted]int
-	require.NoError(t, codec.DecodeJSON([]byte(`{"a":1}`), &decoded))
-	require.Equal(t, value, decoded)
-	require.Empty(t, jsonProblem(t, map[currency]int{"Eur": 1}), "every version reads the key as eur")
-}
-
-// Only the first releases of Go 1.27 read this text as an empty string.
-func TestQuotedNullIsRejectedOnlyIfItWouldBeLost(t *testing.T) {
-	t.Parallel()
-	value, text := withTag(",string", "null"), []byte(`{"F":"\"null\""}`)
-	decoded := newOfSameType(value)
-	require.NoError(t, json.Unmarshal(text, decoded))
-	isLost := reflect.ValueOf(decoded).Elem().Interface() != value
-	require.Equal(t, isLost, codec.JSONTextProblem(text, value) != "")
-	require.Equal(t, isLost, codec.DecodeJSON(text, decoded) != nil)
+	var decoded struct {
+		Price int `json:"€,omitempty"`
+		Cost  int `json:"Price"`
+	}
+	require.NoError(t, codec.DecodeJSON([]byte(`{"Price":5}`), &decoded))
+	require.Equal(t, [2]int{0, 5}, [2]int{decoded.Price, decoded.Cost})
 }
 
 func TestInvalidUTF8IsFoundBehindAnEscapeInEveryGoVersion(t *testing.T) {

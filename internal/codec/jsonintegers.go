@@ -48,9 +48,10 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	return distinct
 }
 
-// UnmarshalJSON is like json.Unmarshal, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
+// UnmarshalJSON is like DecodeJSON, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
 // first of int64, uint64 and json.Number that can hold it. See MarkIntegers for literals that may stand for a float64.
 func UnmarshalJSON(text []byte, v any) error {
+	text = ToCurrentForm(text, reflect.TypeOf(v))
 	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
 		return json.Unmarshal(text, v)
 	}
@@ -78,7 +79,7 @@ type numberConverter struct {
 
 func (c *numberConverter) convert(v reflect.Value) {
 	// Skip a type with its own UnmarshalJSON method, which may have stored a json.Number on purpose.
-	if !v.IsValid() || !HoldsInterface(v.Type()) || reflect.PointerTo(v.Type()).Implements(reflect.TypeFor[json.Unmarshaler]()) {
+	if !v.IsValid() || !HoldsInterface(v.Type()) || HasJSONUnmarshaler(reflect.PointerTo(v.Type())) {
 		return
 	}
 	switch v.Kind() {

@@ -38,11 +38,6 @@ func JSONTextProblem(text []byte, v any) (reason string) {
 	if len(text) > minBytesToReachJSONDepthLimit && countOpeningBrackets(text) > maxJSONDepth && !json.Valid(text) {
 		return "is nested too deeply to be decoded"
 	}
-	if UsesJSONv2 {
-		if reason := (versionChecker{visitedRefs{}, text}).findProblem(reflect.ValueOf(v)); reason != "" {
-			return reason
-		}
-	}
 	lone, replaced := scanUnicodeEscapes(text)
 	// encoding/json silently replaces invalid UTF-8 with U+FFFD. But v may hold a real U+FFFD, so check v.
 	if replaced && containsInvalidUTF8(v) {

@@ -19,7 +19,6 @@ type (
 		Unit string
 		n    int
 	}
-	overriding struct{ streamed } // Go 1.27 ignores its MarshalJSON
 )
 
 func (s streamed) MarshalJSONTo(e *jsontext.Encoder) error { return jsonv2.MarshalEncode(e, s.text) }
@@ -28,7 +27,6 @@ func (s *streamed) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 }
 func (onlyStreams) MarshalJSONTo(e *jsontext.Encoder) error { return jsonv2.MarshalEncode(e, "x") }
 func (m mixed) MarshalJSONTo(e *jsontext.Encoder) error     { return jsonv2.MarshalEncode(e, m.n) }
-func (overriding) MarshalJSON() ([]byte, error)             { return []byte("1"), nil }
 
 func TestMethodsOfJSONv2CountAsMarshalers(t *testing.T) {
 	t.Parallel()
@@ -39,7 +37,6 @@ func TestMethodsOfJSONv2CountAsMarshalers(t *testing.T) {
 	}
 	require.Empty(t, problem(streamed{"a"}))
 	require.Equal(t, invalidUTF8Reason, problem(streamed{"\xff"}))
-	require.Contains(t, problem(overriding{}), "MarshalJSONTo of codec.streamed")
 	require.Equal(t, "MarshalJSONTo", inheritedMarshalMethod(reflect.TypeFor[struct{ streamed }]()))
 	require.True(t, MayFailToDecode(addressableCopy(onlyStreams{})))
 	require.False(t, MayFailToDecode(addressableCopy(streamed{})))

@@ -167,5 +167,5 @@ func callOwnUnmarshaler(raw bson.RawValue, target any) error {
 	if err != nil {
 		return err
 	}
-	return DecodeJSON(text, target)
+	return json.Unmarshal(text, target)
 }

@@ -1,8 +1,6 @@
 package codec
 
 import (
-	"encoding"
-	"math"
 	"reflect"
 	"runtime"
 )
@@ -17,7 +15,6 @@ func findMarshalJSON(t reflect.Type) (reflect.Method, bool)   { return t.MethodB
 func findUnmarshalJSON(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalJSON") }
 func findMarshalText(t reflect.Type) (reflect.Method, bool)   { return t.MethodByName("MarshalText") }
 func findUnmarshalText(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalText") }
-func findAppendText(t reflect.Type) (reflect.Method, bool)    { return t.MethodByName("AppendText") }
 func findMarshalJSONTo(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalJSONTo") }
 func findUnmarshalJSONFrom(t reflect.Type) (reflect.Method, bool) {
 	return t.MethodByName("UnmarshalJSONFrom")
@@ -37,29 +34,9 @@ var (
 	unmarshalText = method{"UnmarshalText", findUnmarshalText, textUnmarshalerType}
 
 	// Go 1.27 prefers these methods to the ones above.
-	appendText        = method{"AppendText", findAppendText, reflect.TypeFor[encoding.TextAppender]()}
 	marshalJSONTo     = method{"MarshalJSONTo", findMarshalJSONTo, reflect.TypeFor[marshalerTo]()}
 	unmarshalJSONFrom = method{"UnmarshalJSONFrom", findUnmarshalJSONFrom, reflect.TypeFor[unmarshalerFrom]()}
 )
-
-// isIn reports whether *t has the method.
-func (m method) isIn(t reflect.Type) bool { return reflect.PointerTo(t).Implements(m.iface) }
-
-// declaringType returns the embedded type from which t inherits the method, or t if it declares the method itself.
-func (m method) declaringType(t reflect.Type) reflect.Type {
-	if t.Kind() != reflect.Struct || declaresMethod(t, m.find) {
-		return t
-	}
-	owner, depth := t, math.MaxInt
-	for _, f := range reflect.VisibleFields(t) {
-		if ft := derefType(f.Type); f.Anonymous && len(f.Index) < depth {
-			if ft.Kind() == reflect.Interface && ft.Implements(m.iface) || ft.Kind() != reflect.Interface && declaresMethod(ft, m.find) {
-				owner, depth = ft, len(f.Index)
-			}
-		}
-	}
-	return owner
-}
 
 // HasJSONMarshaler reports whether t has MarshalJSON or, from Go 1.27, MarshalJSONTo.
 func HasJSONMarshaler(t reflect.Type) bool {

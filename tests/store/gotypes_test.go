@@ -199,6 +199,35 @@ var goTypeTests = tests{
 		require.NoError(t, err, "StrictJSON does not check a custom codec")
 	},
 
+	"FieldKeepsItsValueInEveryGoVersion": func(t *testing.T, b *bundle) {
+		type priced struct {
+			mongostore.Header
+			Price struct{ Cents int } `json:"€"`
+		}
+		for _, name := range []string{"Price", "€"} { // as Go 1.26 and Go 1.27 write the field
+			stored := `{"` + name + `":{"Cents":5,"unknown":1}}`
+			b.create(t, name, mongostore.Changes{Emits: []mongostore.Emit{{Event: json.RawMessage(stored)}}})
+			b.set(t, name, d("data", stored))
+			var exe priced
+			require.NoError(t, b.store.Load(t.Context(), name, &exe))
+			require.Equal(t, 5, exe.Price.Cents)
+
+			exe.Price.Cents = 6
+			b.commit(t, &exe, mongostore.Changes{})
+
+			data := b.doc(t, name).Lookup("data").StringValue()
+			require.Contains(t, data, `{"Cents":6,"unknown":1}`)
+			require.Equal(t, 1, strings.Count(data, "Cents"), "the other version would read a stale copy")
+		}
+		entries := b.outbox(t, 0)
+		require.Len(t, entries, 2)
+		for _, entry := range entries {
+			var event priced
+			require.NoError(t, entry.Decode(&event))
+			require.Equal(t, 5, event.Price.Cents)
+		}
+	},
+
 	"TypeMismatchIsNotDescribedAsDamage": func(t *testing.T, b *bundle) {
 		type line struct {
 			Price int `json:"price"`
@@ -232,6 +261,7 @@ var goTypeTests = tests{
 			requireDamaged(t, err, "o-1", "data")
 			require.ErrorContains(t, err, `damaged execution "o-1"`, data)
 		}
+		require.ErrorContains(t, mongostore.OutboxEntry{Event: []byte(`{"B":"!"}`)}.Decode(new(struct{ B []byte })), "illegal base64 data")
 		var number struct{ Kind int }
 		for field, err := range map[string]error{
 			"outbox.event": b.outbox(t, 0)[0].Decode(&number), "spawns.context": b.spawns(t, 0)[0].Decode(&number),

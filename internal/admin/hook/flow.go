@@ -22,7 +22,6 @@ type FlowSupport[Store, Config any] interface {
 	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 	Encode(id, field string, v any) (data []byte, isJSON bool, err error)
 	Decode(data []byte, isJSON bool, v any) error
-	UsesJSON() bool
 	Carry(ctx context.Context, id string) map[string]string
 	ValidateLabels(field string, labels map[string]string) error
 	WrapSetupError(coll *mongox.DurableCollection, err error) error

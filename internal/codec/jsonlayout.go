@@ -1,0 +1,137 @@
+package codec
+
+import (
+	"cmp"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+var (
+	// The group that matches is the name that a version of Go finds in a json tag.
+	nameBeforeGo127 = regexp.MustCompile(`^([\pL\p{Nd}!#$%&()*+\-./:;<=>?@\[\]^_{|}~ ]*)(?:,|$)`)
+	nameFromGo127   = regexp.MustCompile("^([^,\\\\'\"`]*)(?:,|$)|^([\\pL_][\\pL\\pN_]*)") // ends "it's" before the quote
+)
+
+// fieldTag is a version of Go's reading of a field's json tag.
+type fieldTag struct {
+	name        string // empty if the field has its Go name
+	isFlattened bool   // the field is a struct whose members join the enclosing object
+}
+
+func tagOf(f reflect.StructField, isGo127 bool) (tag fieldTag) {
+	text, syntax, isEmbedded := f.Tag.Get("json"), nameBeforeGo127, f.Anonymous
+	if isGo127 {
+		syntax, isEmbedded = nameFromGo127, isEmbedded || strings.Contains(text+",", ",embed,")
+	}
+	if groups := syntax.FindStringSubmatch(text); groups != nil {
+		tag.name = cmp.Or(groups[1:]...)
+	}
+	tag.isFlattened = isEmbedded && tag.name == "" && derefType(f.Type).Kind() == reflect.Struct
+	return tag
+}
+
+var dependsOnGoVersionCache sync.Map // reflect.Type -> bool
+
+// dependsOnGoVersion reports whether a value of type t can hold a field whose tag Go 1.26 and 1.27 read differently. t may be nil.
+func dependsOnGoVersion(t reflect.Type) bool {
+	depends, ok := dependsOnGoVersionCache.Load(t)
+	if !ok {
+		depends, _ = dependsOnGoVersionCache.LoadOrStore(t, t != nil && reachesDisputedTag(t, map[reflect.Type]bool{}))
+	}
+	return depends.(bool)
+}
+
+func reachesDisputedTag(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return reachesDisputedTag(t.Elem(), seen)
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if f := t.Field(i); isJSONField(f) && (tagOf(f, false) != tagOf(f, true) || reachesDisputedTag(f.Type, seen)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// structLayout lists the members of a struct's JSON object.
+type structLayout struct {
+	current   namedFields // in the running version of Go
+	otherOnly namedFields // in the other version, without the names that the running version uses too
+}
+
+var layoutCache sync.Map // reflect.Type -> structLayout
+
+func layoutOf(st reflect.Type) structLayout {
+	layout, ok := layoutCache.Load(st)
+	if !ok {
+		current := namedFieldsOf(st, UsesJSONv2)
+		otherOnly := slices.DeleteFunc(namedFieldsOf(st, !UsesJSONv2), func(f namedField) bool { return current.named(f.name).typ != nil })
+		layout, _ = layoutCache.LoadOrStore(st, structLayout{current, otherOnly})
+	}
+	return layout.(structLayout)
+}
+
+// namedField is a field that has its own member in the JSON object of a struct.
+type namedField struct {
+	name string
+	typ  reflect.Type
+	path string // the Go names that lead from the struct to the field, each followed by a dot
+	rank int    // of the fields with one name, encoding/json uses the one with the lowest rank
+}
+
+// overlaps reports whether the fields are the same, or one contains the other.
+func (f namedField) overlaps(g namedField) bool {
+	return f.typ != nil && g.typ != nil && (strings.HasPrefix(f.path, g.path) || strings.HasPrefix(g.path, f.path))
+}
+
+// The methods of namedFields return the zero value if no field matches.
+type namedFields []namedField
+
+func (fields namedFields) named(name string) namedField {
+	return fields.first(func(f namedField) bool { return f.name == name })
+}
+
+// readerOf returns the field into which encoding/json decodes a member.
+func (fields namedFields) readerOf(name string) namedField {
+	return cmp.Or(fields.named(name), fields.first(func(f namedField) bool { return strings.EqualFold(f.name, name) }))
+}
+
+func (fields namedFields) overlapping(f namedField) namedField { return fields.first(f.overlaps) }
+
+func (fields namedFields) first(matches func(namedField) bool) namedField {
+	if i := slices.IndexFunc(fields, matches); i >= 0 {
+		return fields[i]
+	}
+	return namedField{}
+}
+
+func namedFieldsOf(st reflect.Type, isGo127 bool) (fields namedFields) {
+	var add func(path string, structs []reflect.Type)
+	add = func(path string, structs []reflect.Type) {
+		st, rank := structs[len(structs)-1], 2*len(structs)
+		for i := range st.NumField() {
+			f := st.Field(i)
+			switch tag := tagOf(f, isGo127); {
+			case !isJSONField(f):
+			case tag.name != "":
+				fields = append(fields, namedField{tag.name, f.Type, path + f.Name + ".", rank})
+			case !tag.isFlattened:
+				fields = append(fields, namedField{f.Name, f.Type, path + f.Name + ".", rank + 1})
+			case !slices.Contains(structs, derefType(f.Type)):
+				add(path+f.Name+".", append(structs, derefType(f.Type)))
+			}
+		}
+	}
+	add("", []reflect.Type{st})
+	slices.SortStableFunc(fields, func(a, b namedField) int { return cmp.Or(cmp.Compare(a.name, b.name), a.rank-b.rank) })
+	return slices.CompactFunc(fields, func(a, b namedField) bool { return a.name == b.name })
+}
