@@ -159,7 +159,7 @@ func (e encodedMessage) firstFieldDifferingFromEvent(event bson.Raw) (field stri
 	return ""
 }
 
-// payloadOf returns the payload of an event document in a form that does not depend on the version of Go that wrote it.
+// payloadOf returns the payload of an event document with the field names of this version of Go.
 func (e encodedMessage) payloadOf(event bson.Raw) string {
 	return string(codec.ToCurrentForm([]byte(rawbson.String(event.Lookup("payload"))), e.payloadType))
 }

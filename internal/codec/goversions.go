@@ -2,6 +2,7 @@ package codec
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"reflect"
 	"slices"
@@ -16,113 +17,104 @@ func DecodeJSON(text []byte, v any) error {
 	return json.Unmarshal(ToCurrentForm(text, reflect.TypeOf(v)), v)
 }
 
-// ToCurrentForm returns text, the JSON of a value of type t, with each struct field where this version of Go reads it. A field that is there
-// already stays as it is, and so does the JSON of a type that unmarshals itself.
+// ToCurrentForm returns text, the JSON of a value of type t, with each struct field where this version of Go reads it. A member moves only
+// if its field is otherwise absent and can decode it. No value is removed, and the JSON of a type that unmarshals itself stays as it is.
 func ToCurrentForm(text []byte, t reflect.Type) []byte {
-	if !dependsOnGoVersion(t) || !json.Valid(text) {
+	mayHaveName := func(name string) bool {
+		return bytes.Contains(text, []byte(`"`+name+`"`)) || bytes.Contains(text, []byte(`\u`))
+	}
+	if !slices.ContainsFunc(otherNamesOf(t), mayHaveName) || !json.Valid(text) {
 		return text
 	}
-	value := bytes.TrimLeft(text, jsonSpace)
-	return slices.Concat(text[:len(text)-len(value)], convertValue(value, t)) // keeps the whitespace of MarkIntegers
+	return convertValue(bytes.TrimLeft(text, jsonSpace), t)
 }
 
 func convertValue(value []byte, t reflect.Type) []byte {
 	switch {
-	case !dependsOnGoVersion(t) || HasJSONUnmarshaler(reflect.PointerTo(t)):
+	case len(otherNamesOf(t)) == 0 || HasJSONUnmarshaler(reflect.PointerTo(t)):
 		return value
 	case t.Kind() == reflect.Pointer:
 		return convertValue(value, t.Elem())
 	case t.Kind() == reflect.Struct && value[0] == '{':
-		layout := layoutOf(t)
-		members := layout.moveMembers(splitMembers(value))
+		layout, members := layoutOf(t), splitMembers(value)
 		for i, m := range members {
-			members[i].value = convertValue(m.value, layout.current.readerOf(m.name).typ)
+			members[i].value = convertValue(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
 		}
-		return joinMembers('{', members)
+		return joinMembers('{', layout.moveMembers(members)...)
 	case t.Kind() != reflect.Struct && (value[0] == '{' || value[0] == '['):
 		items := splitMembers(value)
 		for i, item := range items {
 			items[i].value = convertValue(item.value, t.Elem())
 		}
-		return joinMembers(value[0], items)
+		return joinMembers(value[0], items...)
 	}
 	return value
 }
 
-// moveMembers renames, flattens or nests the members of an object that only the other version of Go reads.
-func (l structLayout) moveMembers(members []jsonMember) (moved []jsonMember) {
-	present := make(namedFields, len(members))
-	for i, m := range members {
-		if l.otherOnly.named(m.name).typ == nil {
-			present[i] = l.current.readerOf(m.name)
-		}
-	}
-	for _, m := range members {
-		from := l.otherOnly.named(m.name)
-		switch to := l.current.overlapping(from); {
-		case to.typ == nil || present.overlapping(from).typ != nil:
-			moved = append(moved, m)
+// moveMembers renames, flattens or nests the members of an object that only the other version of Go reads. It decides for each field
+// separately, because an older release of the user's program moves only the fields that it knows.
+func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
+	for i := range members {
+		m, from := members[i], l.otherOnly.named(members[i].name)
+		switch to := l.current.first(from.overlaps); {
+		case to.typ == nil:
 		case to.path == from.path:
-			moved = append(moved, jsonMember{to.name, m.value})
+			if renamed := (jsonMember{to.name, m.value}); l.accepts(members, renamed) {
+				members[i] = renamed
+			}
 		case strings.HasPrefix(from.path, to.path):
-			moved = nestMember(moved, m, to.name)
+			l.nest(members, i, to)
 		case m.value[0] == '{':
-			moved = append(moved, slices.DeleteFunc(splitMembers(convertValue(m.value, from.typ)), func(inner jsonMember) bool {
-				reader := l.current.readerOf(inner.name)
-				return reader.typ != nil && !reader.overlaps(from) // the member would overwrite a field that hides it
-			})...)
+			members = l.flatten(members, i, from)
 		}
 	}
-	return moved
+	return slices.DeleteFunc(members, func(m jsonMember) bool { return m.value == nil })
 }
 
-// nestMember adds m to the object that members has under the given name.
-func nestMember(members []jsonMember, m jsonMember, name string) []jsonMember {
-	i := slices.IndexFunc(members, func(outer jsonMember) bool { return outer.name == name })
-	if i < 0 {
-		return append(members, jsonMember{name, joinMembers('{', []jsonMember{m})})
-	}
-	members[i].value = joinMembers('{', append(splitMembers(members[i].value), m))
-	return members
+// accepts reports whether a field reads m, and none of the members. A member that does not decode belongs to an earlier field that had the
+// same Go name, and must not make the whole value unreadable.
+func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
+	field := l.current.readerOf(m.name)
+	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
+		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name) == field
+	})
+	return field.typ != nil && !isTaken && json.Unmarshal(joinMembers('{', m), reflect.New(l.typ).Interface()) == nil
 }
 
-// jsonMember is a member of a JSON object, or an item of an array.
-type jsonMember struct {
-	name  string
-	value json.RawMessage
-}
-
-// splitMembers parses an object or an array. The JSON is valid, so the decoder cannot fail.
-func splitMembers(container []byte) (members []jsonMember) {
-	decoder := json.NewDecoder(bytes.NewReader(container))
-	for _, _ = decoder.Token(); decoder.More(); {
-		var m jsonMember
-		if container[0] == '{' {
-			name, _ := decoder.Token()
-			m.name, _ = name.(string)
+// flatten moves the members of the object members[i] into members. It sets that object to nil if all have moved.
+func (l structLayout) flatten(members []jsonMember, i int, from namedField) []jsonMember {
+	var rest []jsonMember
+	for _, m := range splitMembers(members[i].value) {
+		if l.current.readerOf(m.name).overlaps(from) && l.accepts(members, m) {
+			members = append(members, m)
+		} else {
+			rest = append(rest, m)
 		}
-		_ = decoder.Decode(&m.value)
-		members = append(members, m)
+	}
+	if members[i].value = nil; len(rest) > 0 {
+		members[i].value = joinMembers('{', rest...)
 	}
 	return members
 }
 
-func joinMembers(bracket byte, members []jsonMember) []byte {
-	text := bytes.NewBuffer([]byte{bracket})
-	names := json.NewEncoder(text)
-	names.SetEscapeHTML(false)
-	for i, m := range members {
-		if i > 0 {
-			text.WriteByte(',')
-		}
-		if bracket == '{' {
-			_ = names.Encode(m.name)         // a string always encodes
-			text.Bytes()[text.Len()-1] = ':' // replaces the encoder's newline
-		}
-		text.Write(m.value)
+// nest moves members[i] into the object of the field to, and leaves a nil value in its place.
+func (l structLayout) nest(members []jsonMember, i int, to namedField) {
+	var inner []jsonMember
+	object := indexOfMember(members, to.name)
+	switch {
+	case object < 0:
+		object = i
+	case members[object].value[0] == '{':
+		inner = splitMembers(members[object].value)
+	default:
+		return
 	}
-	if bracket == '{' {
-		return append(text.Bytes(), '}')
+	if indexOfMember(inner, members[i].name) >= 0 {
+		return
 	}
-	return append(text.Bytes(), ']')
+	inner = layoutOf(derefType(to.typ)).moveMembers(append(inner, members[i]))
+	if nested := (jsonMember{to.name, joinMembers('{', inner...)}); l.accepts(nil, nested) {
+		members[i].value = nil
+		members[object] = nested
+	}
 }

@@ -166,6 +166,10 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 			parcel{Address{"Pune", 4}, 2, Point{3}},
 			`{"City":"Pune","Zip":4,"Weight":2,"At":{"X":3}}`, `{"पता":{"नाम":"Pune","Zip":4},"Weight":2,"X":3}`,
 		},
+		{withTag("£", struct {
+			price
+			PRICE string
+		}{price{1}, "a"}), `{"F":{"Price":1,"PRICE":"a"}}`, `{"£":{"€":1,"PRICE":"a"}}`},
 		{shadowing{Sum: 1}, `{"Sum":1}`, `{"∑":1}`},
 		{value: ownNames{1}, go126: `{"Price":1}`},
 	} {
@@ -182,13 +186,13 @@ func TestConversionChangesNothingElse(t *testing.T) {
 	t.Parallel()
 	names := strings.NewReplacer("OWN", ifJSONv2("€", "Price"), "OTHER", ifJSONv2("Price", "€"))
 	for text, want := range map[string]string{
-		" \t{\"a\":1e999 ,\n\"OTHER\" : 1.0}": " \t{\"a\":1e999,\"OWN\":1.0}",
-		`{"TAX":{"OTHER":1},"":{"OTHER":1}}`:  `{"TAX":{"OWN":1},"":{"OTHER":1}}`,
-		`{"OTHER":1,"OWN":2}`:                 "",
-		`{"a":{"OTHER":1},"b":"OTHER"}`:       "",
-		`{"tax":[{"OTHER":1}],"OWN":{}}`:      "",
-		`{"OTHER":1`:                          "",
-		`"OTHER"`:                             "",
+		" \t{\"a\":1e999 ,\n\"OTHER\" : 1}":  "{\"a\":1e999,\"OWN\":1}",
+		`{"TAX":{"OTHER":1},"":{"OTHER":1}}`: `{"TAX":{"OWN":1},"":{"OTHER":1}}`,
+		`{"OTHER":1,"OWN":2}`:                "",
+		`{"a":{"OTHER":1},"b":"OTHER"}`:      "",
+		`{"tax":[{"OTHER":1}],"OWN":{}}`:     "",
+		`{"OTHER":1`:                         "",
+		`"OTHER"`:                            "",
 	} {
 		got := codec.ToCurrentForm([]byte(names.Replace(text)), reflect.TypeFor[*struct {
 			price
@@ -207,6 +211,37 @@ func TestNestedFieldDoesNotOverwriteTheFieldThatHidesIt(t *testing.T) {
 	}
 	require.NoError(t, codec.DecodeJSON([]byte(`{"X":1,"Zip":2,"At":{"X":3},"पता":{"Zip":4}}`), &decoded))
 	require.Equal(t, [2]int{1, 2}, [2]int{decoded.X, decoded.Zip})
+}
+
+// During a deploy, a process moves only the fields that its type has, so an object can mix both forms.
+func TestEachNestedFieldIsReadFromEitherForm(t *testing.T) {
+	t.Parallel()
+	type older struct {
+		At Point `json:",embed"`
+	}
+	for _, text := range []string{`{"At":{"X":1},"Y":2}`, `{"X":1,"At":{"Y":2}}`, `{"X":1,"Y":2}`, `{"At":{"X":1,"Y":2}}`} {
+		for _, text := range [][]byte{[]byte(text), codec.ToCurrentForm([]byte(text), reflect.TypeFor[older]())} {
+			var newer struct {
+				At struct{ X, Y int } `json:",embed"`
+			}
+			require.NoError(t, codec.DecodeJSON(text, &newer))
+			require.Equal(t, [2]int{1, 2}, [2]int{newer.At.X, newer.At.Y}, "%s", text)
+		}
+	}
+}
+
+func TestMemberThatCannotMoveIsKept(t *testing.T) {
+	t.Parallel()
+	type order struct {
+		price
+		X        int
+		From, To Total `json:",embed"`
+		At       Point `json:",embed"`
+	}
+	other := ifJSONv2("Price", "€")
+	for _, text := range []string{`{"At":{"X":7}}`, `{"At":"text"}`, `{"From":{"unknown":1}}`, `{"∑":1}`, `{"` + other + `":"an earlier type"}`} {
+		require.Equal(t, text, string(codec.ToCurrentForm([]byte(text), reflect.TypeFor[order]())))
+	}
 }
 
 func TestNameOfAnotherFieldIsNotRenamed(t *testing.T) {

@@ -51,11 +51,10 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 // UnmarshalJSON is like DecodeJSON, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
 // first of int64, uint64 and json.Number that can hold it. See MarkIntegers for literals that may stand for a float64.
 func UnmarshalJSON(text []byte, v any) error {
-	text = ToCurrentForm(text, reflect.TypeOf(v))
 	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
-		return json.Unmarshal(text, v)
+		return DecodeJSON(text, v)
 	}
-	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder := json.NewDecoder(bytes.NewReader(ToCurrentForm(text, reflect.TypeOf(v))))
 	decoder.UseNumber()
 	err := decoder.Decode(v)
 	c := numberConverter{floats: map[string]bool{}, visited: visitedRefs{}}

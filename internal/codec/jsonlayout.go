@@ -33,37 +33,40 @@ func tagOf(f reflect.StructField, isGo127 bool) (tag fieldTag) {
 	return tag
 }
 
-var dependsOnGoVersionCache sync.Map // reflect.Type -> bool
+var otherNamesCache sync.Map // reflect.Type -> []string
 
-// dependsOnGoVersion reports whether a value of type t can hold a field whose tag Go 1.26 and 1.27 read differently. t may be nil.
-func dependsOnGoVersion(t reflect.Type) bool {
-	depends, ok := dependsOnGoVersionCache.Load(t)
+// otherNamesOf returns the member names that only the other version of Go writes for type t, at any depth. Most types have none.
+// t may be nil.
+func otherNamesOf(t reflect.Type) []string {
+	names, ok := otherNamesCache.Load(t)
 	if !ok {
-		depends, _ = dependsOnGoVersionCache.LoadOrStore(t, t != nil && reachesDisputedTag(t, map[reflect.Type]bool{}))
+		names, _ = otherNamesCache.LoadOrStore(t, appendOtherNames(nil, t, map[reflect.Type]bool{nil: true}))
 	}
-	return depends.(bool)
+	return names.([]string)
 }
 
-func reachesDisputedTag(t reflect.Type, seen map[reflect.Type]bool) bool {
+func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool) []string {
 	if seen[t] {
-		return false
+		return names
 	}
 	seen[t] = true
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		return reachesDisputedTag(t.Elem(), seen)
+		return appendOtherNames(names, t.Elem(), seen)
 	case reflect.Struct:
-		for i := range t.NumField() {
-			if f := t.Field(i); isJSONField(f) && (tagOf(f, false) != tagOf(f, true) || reachesDisputedTag(f.Type, seen)) {
-				return true
-			}
+		for _, f := range layoutOf(t).otherOnly {
+			names = append(names, f.name)
+		}
+		for _, f := range layoutOf(t).current {
+			names = appendOtherNames(names, f.typ, seen)
 		}
 	}
-	return false
+	return names
 }
 
 // structLayout lists the members of a struct's JSON object.
 type structLayout struct {
+	typ       reflect.Type
 	current   namedFields // in the running version of Go
 	otherOnly namedFields // in the other version, without the names that the running version uses too
 }
@@ -75,7 +78,7 @@ func layoutOf(st reflect.Type) structLayout {
 	if !ok {
 		current := namedFieldsOf(st, UsesJSONv2)
 		otherOnly := slices.DeleteFunc(namedFieldsOf(st, !UsesJSONv2), func(f namedField) bool { return current.named(f.name).typ != nil })
-		layout, _ = layoutCache.LoadOrStore(st, structLayout{current, otherOnly})
+		layout, _ = layoutCache.LoadOrStore(st, structLayout{st, current, otherOnly})
 	}
 	return layout.(structLayout)
 }
@@ -85,7 +88,7 @@ type namedField struct {
 	name string
 	typ  reflect.Type
 	path string // the Go names that lead from the struct to the field, each followed by a dot
-	rank int    // of the fields with one name, encoding/json uses the one with the lowest rank
+	rank int    // of the fields with one name, encoding/json uses the one with the lowest rank, and none in a tie
 }
 
 // overlaps reports whether the fields are the same, or one contains the other.
@@ -104,8 +107,6 @@ func (fields namedFields) named(name string) namedField {
 func (fields namedFields) readerOf(name string) namedField {
 	return cmp.Or(fields.named(name), fields.first(func(f namedField) bool { return strings.EqualFold(f.name, name) }))
 }
-
-func (fields namedFields) overlapping(f namedField) namedField { return fields.first(f.overlaps) }
 
 func (fields namedFields) first(matches func(namedField) bool) namedField {
 	if i := slices.IndexFunc(fields, matches); i >= 0 {
@@ -132,6 +133,7 @@ func namedFieldsOf(st reflect.Type, isGo127 bool) (fields namedFields) {
 		}
 	}
 	add("", []reflect.Type{st})
-	slices.SortStableFunc(fields, func(a, b namedField) int { return cmp.Or(cmp.Compare(a.name, b.name), a.rank-b.rank) })
-	return slices.CompactFunc(fields, func(a, b namedField) bool { return a.name == b.name })
+	return slices.DeleteFunc(slices.Clone(fields), func(f namedField) bool {
+		return slices.ContainsFunc(fields, func(g namedField) bool { return g.name == f.name && g.path != f.path && g.rank <= f.rank })
+	})
 }
