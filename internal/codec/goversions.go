@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"reflect"
 	"slices"
-	"strings"
 )
 
 // Go 1.26 ignores the tags `json:"€"` and `json:",embed"`, and Go 1.27 obeys them. Each version would silently read such a field of the
@@ -18,7 +17,7 @@ func DecodeJSON(text []byte, v any) error {
 }
 
 // ToCurrentForm returns text, the JSON of a value of type t, with each struct field where this version of Go reads it. A member moves only
-// if its field is otherwise absent and can decode it. No value is removed, and the JSON of a type that unmarshals itself stays as it is.
+// if its field is otherwise absent and can decode it. No value is removed.
 func ToCurrentForm(text []byte, t reflect.Type) []byte {
 	mayHaveName := func(name string) bool {
 		return bytes.Contains(text, []byte(`"`+name+`"`)) || bytes.Contains(text, []byte(`\u`))
@@ -30,91 +29,52 @@ func ToCurrentForm(text []byte, t reflect.Type) []byte {
 }
 
 func convertValue(value []byte, t reflect.Type) []byte {
-	switch {
-	case len(otherNamesOf(t)) == 0 || HasJSONUnmarshaler(reflect.PointerTo(t)):
+	converted := editValue(value, t, convertValue, structLayout.moveMembers)
+	if bytes.Equal(converted, value) || !HasJSONUnmarshaler(reflect.PointerTo(t)) {
+		return converted
+	}
+	// Most UnmarshalJSON methods pass the text on to encoding/json. But a method may read the members where they are, and would then miss them.
+	if decodeOrNil(converted, t) == nil || !reflect.DeepEqual(decodeOrNil(value, t), decodeOrNil(withoutOtherNames(value, t), t)) {
 		return value
+	}
+	return converted
+}
+
+func withoutOtherNames(value []byte, t reflect.Type) []byte {
+	return editValue(value, t, withoutOtherNames, func(l structLayout, members []jsonMember) []jsonMember {
+		return slices.DeleteFunc(members, func(m jsonMember) bool { return l.otherOnly.named(m.name).typ != nil })
+	})
+}
+
+// decodeOrNil returns a pointer to the decoded value, or nil if decoding fails. A user's method may panic on an altered text.
+func decodeOrNil(value []byte, t reflect.Type) any {
+	defer func() { _ = recover() }()
+	if decoded := reflect.New(t).Interface(); json.Unmarshal(value, decoded) == nil {
+		return decoded
+	}
+	return nil
+}
+
+// editValue applies editPart to each value within value and, if t is a struct, then applies editMembers.
+func editValue(
+	value []byte, t reflect.Type, editPart func([]byte, reflect.Type) []byte, editMembers func(structLayout, []jsonMember) []jsonMember,
+) []byte {
+	switch {
+	case len(otherNamesOf(t)) == 0:
 	case t.Kind() == reflect.Pointer:
-		return convertValue(value, t.Elem())
+		return editPart(value, t.Elem())
 	case t.Kind() == reflect.Struct && value[0] == '{':
 		layout, members := layoutOf(t), splitMembers(value)
 		for i, m := range members {
-			members[i].value = convertValue(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
+			members[i].value = editPart(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
 		}
-		return joinMembers('{', layout.moveMembers(members)...)
+		return joinMembers('{', editMembers(layout, members)...)
 	case t.Kind() != reflect.Struct && (value[0] == '{' || value[0] == '['):
 		items := splitMembers(value)
 		for i, item := range items {
-			items[i].value = convertValue(item.value, t.Elem())
+			items[i].value = editPart(item.value, t.Elem())
 		}
 		return joinMembers(value[0], items...)
 	}
 	return value
-}
-
-// moveMembers renames, flattens or nests the members of an object that only the other version of Go reads. It decides for each field
-// separately, because an older release of the user's program moves only the fields that it knows.
-func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
-	for i := range members {
-		m, from := members[i], l.otherOnly.named(members[i].name)
-		switch to := l.current.first(from.overlaps); {
-		case to.typ == nil:
-		case to.path == from.path:
-			if renamed := (jsonMember{to.name, m.value}); l.accepts(members, renamed) {
-				members[i] = renamed
-			}
-		case strings.HasPrefix(from.path, to.path):
-			l.nest(members, i, to)
-		case m.value[0] == '{':
-			members = l.flatten(members, i, from)
-		}
-	}
-	return slices.DeleteFunc(members, func(m jsonMember) bool { return m.value == nil })
-}
-
-// accepts reports whether a field reads m, and none of the members. A member that does not decode belongs to an earlier field that had the
-// same Go name, and must not make the whole value unreadable.
-func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
-	field := l.current.readerOf(m.name)
-	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
-		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name) == field
-	})
-	return field.typ != nil && !isTaken && json.Unmarshal(joinMembers('{', m), reflect.New(l.typ).Interface()) == nil
-}
-
-// flatten moves the members of the object members[i] into members. It sets that object to nil if all have moved.
-func (l structLayout) flatten(members []jsonMember, i int, from namedField) []jsonMember {
-	var rest []jsonMember
-	for _, m := range splitMembers(members[i].value) {
-		if l.current.readerOf(m.name).overlaps(from) && l.accepts(members, m) {
-			members = append(members, m)
-		} else {
-			rest = append(rest, m)
-		}
-	}
-	if members[i].value = nil; len(rest) > 0 {
-		members[i].value = joinMembers('{', rest...)
-	}
-	return members
-}
-
-// nest moves members[i] into the object of the field to, and leaves a nil value in its place.
-func (l structLayout) nest(members []jsonMember, i int, to namedField) {
-	var inner []jsonMember
-	object := indexOfMember(members, to.name)
-	switch {
-	case object < 0:
-		object = i
-	case members[object].value[0] == '{':
-		inner = splitMembers(members[object].value)
-	default:
-		return
-	}
-	if indexOfMember(inner, members[i].name) >= 0 {
-		return
-	}
-	inner = layoutOf(derefType(to.typ)).moveMembers(append(inner, members[i]))
-	if nested := (jsonMember{to.name, joinMembers('{', inner...)}); l.accepts(nil, nested) {
-		members[i].value = nil
-		members[object] = nested
-	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"math/big"
@@ -68,8 +69,30 @@ type (
 		Weight  int
 		At      Point `json:",embed"`
 	}
+	validated struct { // has the usual UnmarshalJSON, which passes the text on
+		ID    int
+		Total price
+		Tip   int `json:"€"`
+	}
+	required price // reads only the Go name, and panics without it
 	ownNames price // writes and reads the Go name in every version
 )
+
+func (v *validated) UnmarshalJSON(b []byte) error {
+	type plain validated
+	if err := json.Unmarshal(b, (*plain)(v)); err != nil || v.ID == 0 {
+		return cmp.Or(err, errors.New("no ID"))
+	}
+	return nil
+}
+
+func (r required) MarshalJSON() ([]byte, error) { return ownNames(r).MarshalJSON() }
+func (r *required) UnmarshalJSON(b []byte) error {
+	var stored struct{ Price *int }
+	err := json.Unmarshal(b, &stored)
+	r.Price = *stored.Price
+	return err
+}
 
 func (o ownNames) MarshalJSON() ([]byte, error) { return json.Marshal(struct{ Price int }(o)) }
 func (o *ownNames) UnmarshalJSON(b []byte) error {
@@ -171,6 +194,8 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 			PRICE string
 		}{price{1}, "a"}), `{"F":{"Price":1,"PRICE":"a"}}`, `{"£":{"€":1,"PRICE":"a"}}`},
 		{shadowing{Sum: 1}, `{"Sum":1}`, `{"∑":1}`},
+		{[]validated{{1, price{2}, 3}}, `[{"ID":1,"Total":{"Price":2},"Tip":3}]`, `[{"ID":1,"Total":{"€":2},"€":3}]`},
+		{value: required{1}, go126: `{"Price":1}`},
 		{value: ownNames{1}, go126: `{"Price":1}`},
 	} {
 		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
