@@ -29,50 +29,20 @@ func ToCurrentForm(text []byte, t reflect.Type) []byte {
 }
 
 func convertValue(value []byte, t reflect.Type) []byte {
-	converted := editValue(value, t, convertValue, structLayout.moveMembers)
-	if bytes.Equal(converted, value) || !HasJSONUnmarshaler(reflect.PointerTo(t)) {
-		return converted
-	}
-	// Most UnmarshalJSON methods pass the text on to encoding/json. But a method may read the members where they are, and would then miss them.
-	if decodeOrNil(converted, t) == nil || !reflect.DeepEqual(decodeOrNil(value, t), decodeOrNil(withoutOtherNames(value, t), t)) {
-		return value
-	}
-	return converted
-}
-
-func withoutOtherNames(value []byte, t reflect.Type) []byte {
-	return editValue(value, t, withoutOtherNames, func(l structLayout, members []jsonMember) []jsonMember {
-		return slices.DeleteFunc(members, func(m jsonMember) bool { return l.otherOnly.named(m.name).typ != nil })
-	})
-}
-
-// decodeOrNil returns a pointer to the decoded value, or nil if decoding fails. A user's method may panic on an altered text.
-func decodeOrNil(value []byte, t reflect.Type) any {
-	defer func() { _ = recover() }()
-	if decoded := reflect.New(t).Interface(); json.Unmarshal(value, decoded) == nil {
-		return decoded
-	}
-	return nil
-}
-
-// editValue applies editPart to each value within value and, if t is a struct, then applies editMembers.
-func editValue(
-	value []byte, t reflect.Type, editPart func([]byte, reflect.Type) []byte, editMembers func(structLayout, []jsonMember) []jsonMember,
-) []byte {
 	switch {
 	case len(otherNamesOf(t)) == 0:
 	case t.Kind() == reflect.Pointer:
-		return editPart(value, t.Elem())
+		return convertValue(value, t.Elem())
 	case t.Kind() == reflect.Struct && value[0] == '{':
 		layout, members := layoutOf(t), splitMembers(value)
 		for i, m := range members {
-			members[i].value = editPart(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
+			members[i].value = convertValue(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
 		}
-		return joinMembers('{', editMembers(layout, members)...)
+		return joinMembers('{', layout.moveMembers(members)...)
 	case t.Kind() != reflect.Struct && (value[0] == '{' || value[0] == '['):
 		items := splitMembers(value)
 		for i, item := range items {
-			items[i].value = editPart(item.value, t.Elem())
+			items[i].value = convertValue(item.value, t.Elem())
 		}
 		return joinMembers(value[0], items...)
 	}

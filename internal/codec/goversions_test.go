@@ -69,29 +69,22 @@ type (
 		Weight  int
 		At      Point `json:",embed"`
 	}
-	validated struct { // has the usual UnmarshalJSON, which passes the text on
+	validated struct { // has only UnmarshalJSON, which rejects any other form than the current one
 		ID    int
 		Total price
 		Tip   int `json:"€"`
 	}
-	required price // reads only the Go name, and panics without it
 	ownNames price // writes and reads the Go name in every version
 )
 
 func (v *validated) UnmarshalJSON(b []byte) error {
 	type plain validated
-	if err := json.Unmarshal(b, (*plain)(v)); err != nil || v.ID == 0 {
+	decoder := json.NewDecoder(bytes.NewReader(b))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode((*plain)(v)); err != nil || v.ID == 0 {
 		return cmp.Or(err, errors.New("no ID"))
 	}
 	return nil
-}
-
-func (r required) MarshalJSON() ([]byte, error) { return ownNames(r).MarshalJSON() }
-func (r *required) UnmarshalJSON(b []byte) error {
-	var stored struct{ Price *int }
-	err := json.Unmarshal(b, &stored)
-	r.Price = *stored.Price
-	return err
 }
 
 func (o ownNames) MarshalJSON() ([]byte, error) { return json.Marshal(struct{ Price int }(o)) }
@@ -195,7 +188,6 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		}{price{1}, "a"}), `{"F":{"Price":1,"PRICE":"a"}}`, `{"£":{"€":1,"PRICE":"a"}}`},
 		{shadowing{Sum: 1}, `{"Sum":1}`, `{"∑":1}`},
 		{[]validated{{1, price{2}, 3}}, `[{"ID":1,"Total":{"Price":2},"Tip":3}]`, `[{"ID":1,"Total":{"€":2},"€":3}]`},
-		{value: required{1}, go126: `{"Price":1}`},
 		{value: ownNames{1}, go126: `{"Price":1}`},
 	} {
 		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
@@ -262,9 +254,12 @@ func TestMemberThatCannotMoveIsKept(t *testing.T) {
 		X        int
 		From, To Total `json:",embed"`
 		At       Point `json:",embed"`
+		Own      ownNames
 	}
 	other := ifJSONv2("Price", "€")
-	for _, text := range []string{`{"At":{"X":7}}`, `{"At":"text"}`, `{"From":{"unknown":1}}`, `{"∑":1}`, `{"` + other + `":"an earlier type"}`} {
+	for _, text := range []string{
+		`{"Own":{"Price":0}}`, `{"At":{"X":7}}`, `{"At":"text"}`, `{"From":{"unknown":1}}`, `{"∑":1}`, `{"` + other + `":"an earlier type"}`,
+	} {
 		require.Equal(t, text, string(codec.ToCurrentForm([]byte(text), reflect.TypeFor[order]())))
 	}
 }

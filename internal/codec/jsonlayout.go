@@ -50,6 +50,10 @@ func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool
 		return names
 	}
 	seen[t] = true
+	// If encoding/json writes or reads a type by its tags, the tags describe the type's JSON. With both methods, they need not.
+	if p := reflect.PointerTo(t); HasJSONMarshaler(p) && HasJSONUnmarshaler(p) {
+		return names
+	}
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		return appendOtherNames(names, t.Elem(), seen)
@@ -66,7 +70,6 @@ func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool
 
 // structLayout lists the members of a struct's JSON object.
 type structLayout struct {
-	typ       reflect.Type
 	current   namedFields // in the running version of Go
 	otherOnly namedFields // in the other version, without the names that the running version uses too
 }
@@ -78,17 +81,18 @@ func layoutOf(st reflect.Type) structLayout {
 	if !ok {
 		current := namedFieldsOf(st, UsesJSONv2)
 		otherOnly := slices.DeleteFunc(namedFieldsOf(st, !UsesJSONv2), func(f namedField) bool { return current.named(f.name).typ != nil })
-		layout, _ = layoutCache.LoadOrStore(st, structLayout{st, current, otherOnly})
+		layout, _ = layoutCache.LoadOrStore(st, structLayout{current, otherOnly})
 	}
 	return layout.(structLayout)
 }
 
 // namedField is a field that has its own member in the JSON object of a struct.
 type namedField struct {
-	name string
-	typ  reflect.Type
-	path string // the Go names that lead from the struct to the field, each followed by a dot
-	rank int    // of the fields with one name, encoding/json uses the one with the lowest rank, and none in a tie
+	name     string
+	typ      reflect.Type
+	path     string // the Go names that lead from the struct to the field, each followed by a dot
+	rank     int    // of the fields with one name, encoding/json uses the one with the lowest rank, and none in a tie
+	isQuoted bool   // the tag has the option string
 }
 
 // overlaps reports whether the fields are the same, or one contains the other.
@@ -121,12 +125,13 @@ func namedFieldsOf(st reflect.Type, isGo127 bool) (fields namedFields) {
 		st, rank := structs[len(structs)-1], 2*len(structs)
 		for i := range st.NumField() {
 			f := st.Field(i)
+			isQuoted := strings.Contains(f.Tag.Get("json"), ",string")
 			switch tag := tagOf(f, isGo127); {
 			case !isJSONField(f):
 			case tag.name != "":
-				fields = append(fields, namedField{tag.name, f.Type, path + f.Name + ".", rank})
+				fields = append(fields, namedField{tag.name, f.Type, path + f.Name + ".", rank, isQuoted})
 			case !tag.isFlattened:
-				fields = append(fields, namedField{f.Name, f.Type, path + f.Name + ".", rank + 1})
+				fields = append(fields, namedField{f.Name, f.Type, path + f.Name + ".", rank + 1, isQuoted})
 			case !slices.Contains(structs, derefType(f.Type)):
 				add(path+f.Name+".", append(structs, derefType(f.Type)))
 			}

@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"encoding/json"
 	"reflect"
 	"slices"
 	"strings"
@@ -33,8 +34,12 @@ func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
 	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
 		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name) == field
 	})
-	needsWholeObject := HasJSONUnmarshaler(reflect.PointerTo(l.typ)) // convertValue decodes that
-	return field.typ != nil && !isTaken && (needsWholeObject || decodeOrNil(joinMembers('{', m), l.typ) != nil)
+	return field.typ != nil && !isTaken && (field.isQuoted || canDecode(m.value, field.typ))
+}
+
+func canDecode(value []byte, t reflect.Type) bool {
+	defer func() { _ = recover() }() // a user's method may panic on the value of another type
+	return json.Unmarshal(value, reflect.New(t).Interface()) == nil
 }
 
 // flatten moves the members of the object members[i] into members. It sets that object to nil if all have moved.
