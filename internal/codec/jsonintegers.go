@@ -78,7 +78,7 @@ type numberConverter struct {
 
 func (c *numberConverter) convert(v reflect.Value) {
 	// Skip a type with its own UnmarshalJSON method, which may have stored a json.Number on purpose.
-	if !v.IsValid() || !HoldsInterface(v.Type()) || HasJSONUnmarshaler(reflect.PointerTo(v.Type())) {
+	if !v.IsValid() || !HoldsInterface(v.Type()) || reflect.PointerTo(v.Type()).Implements(reflect.TypeFor[json.Unmarshaler]()) {
 		return
 	}
 	switch v.Kind() {
