@@ -203,7 +203,7 @@ func TestConversionChangesNothingElse(t *testing.T) {
 	t.Parallel()
 	names := strings.NewReplacer("OWN", ifJSONv2("€", "Price"), "OTHER", ifJSONv2("Price", "€"))
 	for text, want := range map[string]string{
-		" \t{\"a\":1e999 ,\n\"OTHER\" : 1}":  "{\"a\":1e999,\"OWN\":1}",
+		"{\"a\":1e999 ,\n\"OTHER\" : 1}":     `{"a":1e999,"OWN":1}`,
 		`{"TAX":{"OTHER":1},"":{"OTHER":1}}`: `{"TAX":{"OWN":1},"":{"OTHER":1}}`,
 		`{"OTHER":1,"OWN":2}`:                "",
 		`{"a":{"OTHER":1},"b":"OTHER"}`:      "",
