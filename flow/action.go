@@ -19,6 +19,8 @@ type registeredAction struct {
 	opts StepOptions
 	do   func(ctx context.Context, runID string, input payload) (payload, error)
 	undo func(ctx context.Context, input, result payload) error
+	// checkValues returns a bug unless the functions can decode the stored values. result is nil if the action has no outcome.
+	checkValues func(a *activation, record, result *checkpoint) error
 }
 
 // RegisterAction adds an action to e under a name, which each run stores. A run that ends FAILED or CANCELLED, except by Engine.Terminate,
@@ -46,7 +48,7 @@ func RegisterAction[In, Out any](
 	if err != nil {
 		panic(fmt.Sprintf("flow: RegisterAction: %v", err))
 	}
-	def := &registeredAction{opts: o}
+	def := &registeredAction{opts: o, checkValues: checkActionValues[In, Out]}
 	def.do = func(ctx context.Context, runID string, input payload) (payload, error) {
 		in, err := decodeAs[In](e, input)
 		if err != nil {
@@ -96,7 +98,8 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 // return after the last undo.
 //
 // After a deploy, the function may succeed without reaching an open action. The run is then blocked until you restore the call.
-// Alternatively, Engine.Cancel or the run's timeout undoes the missed actions, and the run ends DONE with the function's result.
+// Without Options.Strict, Engine.Cancel or the run's timeout undoes the missed actions instead, and the run ends DONE with the function's
+// result.
 //
 // The run is also blocked, until a deploy fixes the cause, in these cases:
 //   - in cannot be encoded in 4 MiB.
@@ -116,8 +119,6 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 	s := a.newActionStep(name, act.name)
 	if record == nil {
 		s.encodeInput = func() (payload, error) { return encodeInput[In](a.Engine, c.RunID(), in) }
-	} else if a.dryRuns.isActive() && record.Action == act.name && !a.history.IsKept(name) {
-		decodeOrBlockRun[In](c, "the checkpoint "+record.Name, record.Data) // let CheckReplay report an input that the undo cannot decode
 	}
 	for _, kind := range []runformat.CallKind{runformat.ActionKind, runformat.KeepKind, runformat.UndoKind} {
 		c.markCallReached(kind.Call(name), a.history.Get(kind.Call(name)))

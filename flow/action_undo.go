@@ -81,7 +81,7 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 		err = bugf("the list of actions to undo does not fit the run; undo them by hand, and terminate the run: %v", err)
 	}
 	c.stopIf(err)
-	a.logUnreachedCalls(a.view.latest(), o)
+	a.logOutcome(a.view.latest(), o)
 }
 
 // undoActions carries out the run's stored decision, and returns the outcome in that decision.

@@ -31,6 +31,7 @@ type activation struct {
 	stream           *runlog.Writer
 	syncer           runSyncer
 	transactionSlots transactionSlots
+	values           *valueChecker // nil if lost members are ignored
 
 	// The parts below share stateMu, so that a commit stores their states as of one instant.
 	stateMu       sync.Mutex
@@ -52,6 +53,9 @@ type activation struct {
 
 func (e *Engine) newActivation(ctx context.Context) *activation {
 	a := &activation{Engine: e, ctx: ctx, beganAt: time.Now()}
+	if e.opts.Strict {
+		a.values = new(valueChecker)
+	}
 	a.branches = newBranchSet(ctx, &a.stateMu)
 	a.calls.mu, a.clean.mu, a.interruptions.mu = &a.stateMu, &a.stateMu, &a.stateMu
 	a.view.activation, a.pipeline.activation, a.syncer.activation, a.position.activation = a, a, a, a
@@ -88,6 +92,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 		return a.resetToUnstarted()
 	}
 	if err := a.cancelIfParentEnded(); err != nil {
+		return ignoreErrRunEnded(err)
+	}
+	if err := a.checkIfStrict(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
 	a.dryRuns.planIfCancelled()

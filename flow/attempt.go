@@ -191,5 +191,6 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 	}
 	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttemptID}
 	cp.Role = t.role
+	t.branch.activation.values.markWhole(cp)
 	return t.branch.stampCheckpoint(cp, t.state.Since), nil
 }

@@ -2,6 +2,7 @@ package flow
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 	"time"
 
@@ -49,9 +50,24 @@ func (a *activation) cancellationOf(r *run) cancellation {
 
 // markCancelled cancels r, unless it is cancelled already. A deadline that no engine has enforced yet still came first.
 func (r *run) markCancelled(at time.Time, reason string) {
-	if !r.Cancel {
-		r.Cancel, r.Cancelled = true, cancellation{At: wait.EarlierDeadline(at, r.pendingDeadline()), Reason: reason, ValidIn: r.Generation}
+	if r.Cancel {
+		return
 	}
+	cause := cancellation{ValidIn: r.Generation, At: at, Reason: reason, FirstLaterSignal: r.LastSignal + 1}
+	if r.isPastDeadline(at) {
+		cause.At = r.pendingDeadline()
+		if i := slices.IndexFunc(r.Signals, func(s signal) bool { return !s.At.Before(cause.At) }); i >= 0 {
+			cause.FirstLaterSignal = r.Signals[i].Number
+		}
+	}
+	r.Cancel, r.Cancelled = true, cause
+}
+
+// mustCancelBefore reports whether the named wait returns ErrCancelled instead of s, because the cancellation arrived first. Otherwise the
+// outcome would depend on whether a worker was free between the two.
+func (c *Context) mustCancelBefore(r *run, s signal, name string) bool {
+	first := r.CurrentCancellation().FirstLaterSignal
+	return c.activation.opts.Strict && first > 0 && s.Number >= first && c.mustCancel(r, name)
 }
 
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a completed step is not

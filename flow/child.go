@@ -108,6 +108,9 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	}
 	a.clean.addUnresolvedAttempts(1)
 	existing, err := a.createChild(q, child)
+	if _, isBug := err.(*bugError); isBug { // no child was created, so a cancellation may still skip this call
+		a.clean.addUnresolvedAttempts(-1)
+	}
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.generationID() {
 		cp.Kind, cp.Message, err = runlog.KindError, "the ID belongs to a run that this call did not start", nil
 	}

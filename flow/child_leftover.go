@@ -12,15 +12,18 @@ import (
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
-// A leftover is a finished child of a deleted run. A later run with the parent's ID derives the same IDs for its own children.
+// A leftover is a child of a deleted run. A later run with the parent's ID derives the same IDs for its own children.
 
-// createChild is like queue.create, but replaces a leftover.
+// createChild is like queue.create, but replaces a leftover. It returns a bug while the leftover is unfinished.
 func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	for {
 		fresh := *child // create changes its argument
 		existing, err := q.create(a.ctx, &fresh)
 		if existing == nil || !a.isLeftover(existing) {
 			return existing, err
+		}
+		if !runformat.IsFinished(existing.Status) {
+			return nil, bugf("a deleted run with the same ID has left the unfinished child %q; wait until it has finished, or cancel it", child.ID)
 		}
 		if err := a.deleteLeftover(q, existing); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			return nil, err
@@ -32,7 +35,7 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 // predecessors. Earlier releases record the count only in the suffix that ChildID appends, and the one without StartedAt has none.
 func (a *activation) isLeftover(child *run) bool {
 	r, link := a.initial, child.Parent
-	return runformat.IsFinished(child.Status) && child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
+	return child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
 		!r.StartedAt.IsZero() && (link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
 }
 

@@ -44,7 +44,8 @@ func (c *Context) RunID() string { return c.activation.initial.ID }
 
 // ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run begins again, by ContinueAsNew, StartOptions.Rerun or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
-// deleted. A new child then replaces a finished child of the deleted run, but not an unfinished one. ChildID is allowed in steps.
+// deleted. A new child then replaces a child of the deleted run, and the run is blocked until that child has finished. ChildID is allowed
+// in steps.
 func (c *Context) ChildID(name string) string {
 	if restarts := c.activation.initial.Restarts; restarts > 0 {
 		return fmt.Sprintf("%s/%s~%d", c.RunID(), name, restarts)
@@ -80,7 +81,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // the branch has been stopped, so ignore any later result or panic of the user's code
 			returned = false
 		case p != nil:
-			if !c.activation.dryRuns.isActive() {
+			if dr := &c.activation.dryRuns; !dr.isActive() || dr.isStrictCheck() {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
 			c.activation.Fail(bugf("panic: %v", p))
@@ -296,10 +297,9 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 		c.activation.dryRuns.guessResult(c, cp.Name, &guessed)
 		return guessed, nil
 	}
-	if cp.Resolved {
-		return decodeOrBlockRun[T](c, fmt.Sprintf("rewind the run to %q, and resolve it again: its resolved result", cp.Name), cp.Data), nil
-	}
-	return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil
+	v, err = decodeCheckpoint[T](c.activation, cp)
+	c.stopIf(err)
+	return v, nil
 }
 
 // decodeOrBlockRun decodes p, and blocks the run if that fails. Returning an error could make the function compensate, and

@@ -1,7 +1,7 @@
 // Package flow runs Go functions that survive crashes, deploys and days of waiting. It needs only a
 // mongostore.Store, on a standalone server, a replica set or a sharded cluster.
 //
-//	e, err := flow.New(store, flow.Options{})
+//	e, err := flow.New(store, flow.Options{Strict: true})
 //	charge := flow.RegisterAction(e, "charge", bank.Charge, bank.Refund)
 //	order := flow.Register(e, "order", func(c *flow.Context, in Order) (Shipment, error) {
 //		if _, err := charge.Do(c, "charge", in.Total); err != nil {
@@ -24,9 +24,9 @@
 // it is woken. A shutdown, a lost lease and a database error end the function in the same way, so no call returns them as errors.
 // Deferred functions run each time, and also after a panic, but any calls that they then make to this package do nothing.
 //
-// If a run is cancelled, the engine may also call the function in dry runs, to find out whether a deploy has changed its
-// calls. It discards their results. Calls without a checkpoint then do nothing, and return a zero value, true or
-// ErrCancelled.
+// With [Options.Strict], each replay is preceded by a dry run, which executes no step. The run is blocked if a deploy has hidden a stored
+// call, or would lose part of a stored value. Without that option or after [Engine.Rewind], the engine may make dry runs for a cancelled
+// run. In those, calls without a checkpoint do nothing, and return a zero value, true or ErrCancelled.
 //
 // A bug blocks a run instead of failing it. The run is retried until a deploy fixes the bug, and
 // [Engine.Describe] shows the cause. These are bugs: a panic in the function, a name that is used twice, an
@@ -34,7 +34,7 @@
 //
 // [Map], [StartChild] and [Select] run and race work. [Emit] and [Engine.Stream] pass tokens or progress to other processes.
 // [Context.SetState] shows a run's state to [Engine.State], and [Answer] replies to [Engine.Ask].
-// [StartOptions] delay a run and limit its duration. [Version] and [Engine.CheckReplay] protect stored runs in a deploy.
+// [StartOptions] delay a run and limit its duration. [Version], [Context.HasCall] and [Engine.CheckReplay] help with a deploy.
 //
 // A [Limit] caps the concurrency and the rate of runs and steps across processes, in total and per key, and orders them.
 //

@@ -21,12 +21,18 @@ type dryRunner struct {
 	current    *dryRun     // nil unless this activation is itself a dry run
 	cancelPlan *cancelPlan // nil unless the run was cancelled before the activation began
 
+	strictBug     error // why the check of Options.Strict blocks the run, or nil
+	needsNoSearch bool  // that check has ruled out a stored call beyond a call without a checkpoint, or has blocked the run
+
 	hasMetAction    bool // one of the dry runs has called Action.Do
 	hasMetExtraCall bool // the cancelPlan has classified a call as an extra call; guarded by activation.stateMu
 }
 
 // isActive reports whether this activation is a dry run.
 func (dr *dryRunner) isActive() bool { return dr.current != nil }
+
+// isStrictCheck reports whether this activation is the dry run that Options.Strict makes before a replay.
+func (dr *dryRunner) isStrictCheck() bool { return dr.isActive() && dr.current.precedesReplay }
 
 // dryRunOptions configures how a dry run skips calls. A skipped call has no checkpoint, and returns an invented outcome instead.
 type dryRunOptions struct {
@@ -39,6 +45,8 @@ type dryRunOptions struct {
 	skipsCancelledChildren bool
 	// beginsClean makes a Map begin only the items of a clean run, instead of all that a crashed process may have begun.
 	beginsClean bool
+	// precedesReplay makes the dry run log a panic, and leave open actions to the real replay.
+	precedesReplay bool
 	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}
 }
@@ -82,18 +90,22 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
 	d.position.restore(a.calls.byName)
+	d.values = a.values
 	d.dryRuns.current, d.clean.beganClean = &dryRun{dryRunOptions: opts}, opts.beginsClean
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
 	var limit <-chan time.Time
+	cause := "a guessed value has caused an endless loop"
 	if opts.skipsLeft > 0 {
 		limit = time.After(defaultTimeSlice)
+	} else if a.opts.Strict {
+		limit, cause = time.After(a.timeSlice), replayHangsMessage
 	}
 	var o outcome
 	select {
 	case o = <-ended:
 	case <-limit:
-		d.Fail(bugf("a guessed value has caused an endless loop"))
+		d.Fail(bugf("%s", cause))
 	case <-opts.abort:
 		d.Fail(context.Cause(a.ctx))
 	}
@@ -188,7 +200,7 @@ func (dr *dryRunner) noteSelectSources(w waitCall) {
 func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {
-		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && a.position.unreachedCount() > 0 {
+		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && !dr.needsNoSearch && a.position.unreachedCount() > 0 {
 			c.restartActivation()
 		}
 		return cp

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -24,7 +23,11 @@ import (
 // an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
 // added wait, or a removed wait for a child or a slot. A blocked run waits only for its retry, so its former waits may not be compared.
 // A step that waits for a slot must keep the limit and the key of its Ticket. Each open action must be registered. For a run that is
-// undoing its actions, nothing else is checked, because its function is never called again. An added Now is no conflict.
+// undoing its actions, only those are checked, because its function is never called again. An added Now is no conflict, and neither is
+// an exception of Rewind that the run has yet to reach.
+//
+// In either mode, it is a conflict if a stored value would lose a member; see Options.Strict. If this engine is Strict, every run that it
+// would block is a conflict.
 // Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
@@ -61,42 +64,36 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 	if err := a.loadForReplayCheck(id); err != nil {
 		return replayReport{}, err
 	}
+	return a.checkLoadedRun(), ctx.Err()
+}
+
+// checkLoadedRun compares the function with the activation's run and history. It reads nothing from the server.
+func (a *activation) checkLoadedRun() replayReport {
+	a.values = new(valueChecker)
 	if a.initial.IsUndoing() {
-		return replayReport{id: a.generationID(), failure: a.checkRegistrations()}, nil
+		return replayReport{id: a.generationID(), failure: cmp.Or(a.checkRegistrations(), a.checkOpenActions())}
 	}
-	d := a.dryRuns.runDry(dryRunOptions{abort: ctx.Done()})
+	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done()})
 	report := replayReport{id: a.generationID(), failure: d.activationFailure, stoppedAt: d.stoppedAt}
 	// A schedule names its sleep after its next time, which jitter or a deploy may change. Engines wake it to apply that change.
-	if report.failure != nil || slices.ContainsFunc(e.schedules, func(s *schedule) bool { return s.id == id }) {
-		return report, ctx.Err()
+	if report.failure != nil || runformat.IsSchedule(a.initial.ID, a.initial.DefinitionID) {
+		return report
+	}
+	// Without Strict, a run goes on past a wait that a deploy has removed, and keeps its state. So only pending waits count then.
+	calls := slices.DeleteFunc(a.storedCalls(), func(name string) bool {
+		return !a.opts.Strict && isWaitName(name) && a.history.Get(name) == nil
+	})
+	for name, call := range a.initial.Calls { // the run would sleep through a renamed signal
+		if call.Pending && a.history.Get(cmp.Or(call.Select, name)) == nil {
+			calls = append(calls, name)
+		}
 	}
 	var missing []string
 	if a.hasStoredAllWaits() {
 		missing, report.added = a.compareWaits()
 	}
-	waits := d.waits()
-	for _, name := range append(a.callsToReach(), missing...) {
-		call := name
-		if child := runformat.ParseCall(name); child.Kind == runformat.ChildKind && child.Resumes == 0 {
-			call = runformat.ChildStartKind.Call(child.Name) // a child's result may be stored before its start, so accept a stop at the start
-		}
-		if !d.reached.has(name) && !waits[name] && !waits[call] {
-			report.unreached = append(report.unreached, name)
-		}
-	}
-	return report, ctx.Err()
-}
-
-// callsToReach returns the calls that new code must still make: those with checkpoints, begun steps, and pending calls. The run would
-// sleep through a renamed signal, and would begin a renamed sleep again.
-func (a *activation) callsToReach() []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a.history.All())), maps.Keys(a.position.unreachedBegunSteps))
-	for name, call := range a.initial.Calls {
-		if call.Pending && a.history.Get(cmp.Or(call.Select, name)) == nil {
-			names = append(names, name)
-		}
-	}
-	return names
+	report.unreached = a.missedCalls(d, append(calls, missing...))
+	return report
 }
 
 // loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if the run has

@@ -29,6 +29,17 @@ type Options struct {
 	// Queue names a separate set of collections, run IDs and workers. It has only ASCII letters and digits. The
 	// default is the queue without a name.
 	Queue string
+	// Strict keeps a deploy from changing what an unfinished run has done. Set it in every engine that executes the queue's runs.
+	//
+	//   - Before it continues a run, the engine replays the function without executing steps. It blocks the run if that replay misses a
+	//     stored call, as defined by Context.HasCall. The replay may take a minute, and its branches must not wait for each other.
+	//   - The engine blocks a run if decoding its input, an action's input, or the result of a step or a child would lose a JSON member
+	//     that is not empty. Signals and requests are exempt.
+	//   - A branch receives a cancellation before any signal or request that was sent after it.
+	//   - The reply of Answer counts as a call, so Engine.Resume does not retry a step whose failure the run may have reported.
+	//
+	// A blocked run begins no step and no undo, and continues once the code is fixed. See docs/flow-reference.md#strict-runs.
+	Strict bool
 	// Workers is the number of runs that this engine executes at once, up to 10,000. Suspended runs do not count.
 	// The default is 64.
 	Workers int

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 
@@ -10,7 +11,7 @@ import (
 
 // execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
 func (a *activation) execute() outcome {
-	if err := a.checkRegistrations(); err != nil {
+	if err := cmp.Or(a.dryRuns.strictBug, a.checkRegistrations(), a.checkOpenActions()); err != nil {
 		a.Fail(err)
 		return outcome{}
 	}
@@ -24,7 +25,7 @@ func (a *activation) execute() outcome {
 		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })
 		return root.newOutcome(result, err)
 	})
-	if !o.returned || !a.history.HasActions() {
+	if !o.returned || !a.history.HasActions() || a.dryRuns.isStrictCheck() {
 		return o
 	}
 	return a.runRootBranch(func(root *Context) outcome { return root.resolveOpenActions(o) })

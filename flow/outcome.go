@@ -20,6 +20,7 @@ type outcome struct {
 	value           payload // the result, or the input of the next generation
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
+	maskedFailures  []string // the failed steps and children in an error that also has ErrCancelled
 }
 
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
@@ -31,6 +32,11 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
 		o.status, o.message = runformat.Cancelled, toStorableText(withoutRepeatedCancel(err.Error()))
+		for _, cause := range rootCauses(err) {
+			if failure, ok := cause.(*StepError); ok {
+				o.maskedFailures = append(o.maskedFailures, failure.Step)
+			}
+		}
 	default:
 		o.status, o.message = runformat.Failed, toStorableText(err.Error())
 		o.failedCalls = c.resumableCalls(err)
@@ -228,7 +234,7 @@ func (a *activation) afterCommit(r, finished *run, o outcome) {
 		a.waiters.notify(r)
 	}
 	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
-		a.logUnreachedCalls(cmp.Or(finished, r), o)
+		a.logOutcome(cmp.Or(finished, r), o)
 	}
 	if finished != nil {
 		a.warnOfUnreadSignals(finished, finished.Signals)

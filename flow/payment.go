@@ -18,7 +18,7 @@ func (a *activation) storedRole(name string) (_ runformat.StepRole, hasBegun boo
 		return cp.Role, cp.Attempts > 0
 	}
 	call := a.initial.Calls[name]
-	return call.Role, call.Attempts > 0 || call.Interrupted
+	return call.Role, hasAttempt(call)
 }
 
 // begunSteps returns the checkpoint names of the steps that have had an attempt, and have one of the roles. A name may occur twice.
@@ -59,19 +59,36 @@ func (a *activation) applyUnreachedPaymentsLocked(r *run) {
 	r.UnreachedPayments = all
 }
 
-// logUnreachedCalls reports the calls that a function has missed before it returned o. It is not rate-limited, so no run goes unreported.
-func (a *activation) logUnreachedCalls(r *run, o outcome) {
-	var payments []string
+// unreachedActionsLocked returns the steps of the actions that may have had an effect, and that this replay has not reached.
+func (a *activation) unreachedActionsLocked() (steps []string) {
+	for _, action := range a.actions() {
+		if action.State != runformat.ActionFailed && !a.position.usedNames[runformat.ActionKind.Call(action.Step)] {
+			steps = append(steps, action.Step)
+		}
+	}
+	return steps
+}
+
+// logOutcome reports the calls that a function has missed before it returned o, and the failures that the status CANCELLED hides. It is
+// not rate-limited, so no run goes unreported.
+func (a *activation) logOutcome(r *run, o outcome) {
+	var payments, actions []string
 	var unreached int
 	a.locked(func() {
+		actions = a.unreachedActionsLocked()
 		if payments, unreached = a.unreachedStepsLocked(runformat.PaymentRole), a.position.unreachedCountLocked(); a.history.HasActions() {
 			unreached = len(a.unreachedStepsLocked(runformat.PlainRole, ""))
 		}
 	})
-	if len(payments) > 0 {
-		a.cfg.Logger.Error("flow: a workflow has returned without reaching payments that it had begun; check whether they need undoing",
-			"run", r.ID, "workflow", r.DefinitionID, "steps", quoteNames(payments))
+	logSteps := func(message string, steps []string) {
+		if len(steps) > 0 {
+			a.cfg.Logger.Error(message, "run", r.ID, "workflow", r.DefinitionID, "steps", quoteNames(steps))
+		}
 	}
+	logSteps("flow: a workflow has returned without reaching payments that it had begun; check whether they need undoing", payments)
+	logSteps("flow: a workflow has returned without reaching actions that it had begun; check for a repeated or a wrongly undone effect",
+		actions)
+	logSteps("flow: a cancelled workflow has returned the errors of failed steps; check whether its clean-up is complete", o.maskedFailures)
 	if unreached > 0 && r.Cancel && (o.status == runformat.Failed || o.status == runformat.Cancelled) {
 		a.cfg.Logger.Warn("flow: a cancelled run has checkpoints that its function no longer reaches; check that their effects need no undoing",
 			"run", r.ID, "unreached", unreached)

@@ -15,7 +15,7 @@ type replayPosition struct {
 func (p *replayPosition) restore(calls map[string]callState) {
 	p.usedNames = make(map[string]bool, p.activation.history.Count())
 	for name, call := range calls {
-		if call.Attempts > 0 || call.Interrupted {
+		if hasAttempt(call) {
 			p.unreachedBegunSteps = withKey(p.unreachedBegunSteps, name, true)
 		}
 		if !call.Added {
@@ -51,6 +51,9 @@ func (p *replayPosition) unreachedCount() int {
 func (p *replayPosition) unreachedCountLocked() int {
 	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
 }
+
+// hasAttempt reports whether a step without a checkpoint has a failed or an interrupted attempt.
+func hasAttempt(call callState) bool { return call.Attempts > 0 || call.Interrupted }
 
 // mustFinishBeforeCancel reports whether a cancelled run must retry the step: an attempt has no outcome, or failed with IgnoreCancel set.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }

@@ -31,6 +31,9 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
 	if err == nil {
 		c.activation.publisher.addReply(c, number, fn(in))
+		if c.activation.opts.Strict { // the reply may have reported a failed step, so Resume must not retry that step
+			c.resumableFailures = nil
+		}
 	}
 	return err
 }

@@ -25,8 +25,8 @@ import (
 // If you rewind to an action that you have resolved, the engine does not attempt the action. The run is blocked until you resolve the
 // action again. Once Engine.Resume has retried a failed step, the step's checkpoint is named "retry N NAME".
 //
-// If the first attempt of an ordinary step hangs or crashes its process, the step may not be stored as pending yet. It cannot be resolved
-// then, so deploy a fix instead.
+// An ordinary step that hangs or crashes its process is stored as pending once two deliveries of the run have failed, at the latest. Until
+// then, it may not be possible to resolve it.
 //
 // Returns ErrNotFound or ErrFinished. Returns ErrConflict if the run is not paused, is leased or is a finished child, or if the step has
 // another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open transaction, with ErrTooLarge if result exceeds 15 MiB.

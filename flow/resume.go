@@ -38,7 +38,8 @@ func (r *run) failedCalls() []stepOrChildRef {
 //
 // The function must have returned the *StepError of the failed calls, wrapped or not, without making another call, and the same must hold
 // for each failed child. Otherwise the run could repeat work that it has already undone, and Resume returns ErrFinished. If the run's
-// failure has cancelled a child of StartChild, or found an action open, Resume returns ErrFinished too.
+// failure has cancelled a child of StartChild, or found an action open, Resume returns ErrFinished too. Under Options.Strict, the reply of
+// an Answer counts as a call.
 //
 // A reopened run with a StartOptions.Ticket waits for a new slot, and the run gets its whole StartOptions.Timeout again. The exception is a
 // run whose timeout has expired and may already have cancelled a call or a child. That run stays timed out.

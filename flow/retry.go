@@ -48,6 +48,10 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		case !c.mayBeginStepOrChild(changed):
 		case s.needsRecord():
 			c.recordAction(s)
+		case c.mustStoreAsPending(r, s):
+			s.state.Interrupted = true
+			a.calls.setPending(s.checkpointName, s.state)
+			c.saveOrYield(func(r *run) bool { return r.Calls[s.checkpointName].Interrupted })
 		default:
 			if cp := c.attemptStep(s, t); cp != nil {
 				return cp
@@ -58,6 +62,12 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			}
 		}
 	}
+}
+
+// mustStoreAsPending reports whether the step may have ended two deliveries without leaving a trace in r. ResolveStep needs that trace to
+// resolve a step that hangs or kills each process. An action has its record instead.
+func (c *Context) mustStoreAsPending(r *run, s *step) bool {
+	return c.activation.event.Attempt > 2 && s.action == "" && !c.cancelGuard.allowsCancel() && !hasAttempt(r.Calls[s.checkpointName])
 }
 
 // recordStepIfBranchStopped records that the branch has stopped at the step, and whether an attempt was left without an outcome.

@@ -138,7 +138,8 @@ func (w *rewind) selectSignals() error {
 	w.signals = slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
 	for _, cp := range w.dropped {
 		if cp.Kind == runlog.KindSignal && cp != w.from {
-			w.signals = append(w.signals, signal{Number: cp.Signal, Name: runformat.ParseCall(cp.Name).Name, Payload: cp.Data, At: cp.At})
+			name := runformat.ParseCall(cp.Name).Name
+			w.signals = append(w.signals, signal{Number: cp.Signal, Name: name, Payload: cp.Data, At: cmp.Or(cp.SentAt, cp.At)})
 		}
 	}
 	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
@@ -188,6 +189,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
+	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations()}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {

@@ -14,6 +14,7 @@ func (a *activation) applyProgressLocked(r *run) {
 	a.signals.applyLocked(r)
 	a.publisher.applyLocked(r)
 	a.applyCancelReceiptLocked(r)
+	a.applyReachedExceptionsLocked(r)
 	a.dryRuns.applyLocked(r)
 	a.tickets.applyLocked(r)
 	a.maps.applyLocked(r)

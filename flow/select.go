@@ -35,7 +35,23 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Select", validateName("name", name))
-	w := c.newTimedWait(runformat.SelectKind.Call(name), timeout)
+	return c.selectSource(name, c.newTimedWait(runformat.SelectKind.Call(name), timeout), sources)
+}
+
+// SelectUntil is like Select, but waits until t, so that several calls can share one deadline. It ignores a signal that was sent at or
+// after t, by the sender's Config.Clock, and a child that finished at or after t. That holds even if the run reaches the call after t.
+//
+// t must be before the year 10000, and is fixed when the call is first reached. The only errors are ErrTimeout and ErrCancelled.
+func SelectUntil(c *Context, name string, t time.Time, sources ...Source) (int, error) {
+	c.beginCall()
+	defer c.endCall()
+	c.blockIfInvalid("SelectUntil", validateName("name", name))
+	w := c.newTimedWait(runformat.SelectKind.Call(name), 0)
+	w.deadline, w.isDeadlineFixed = c.validateDeadline("SelectUntil", t), true
+	return c.selectSource(name, w, sources)
+}
+
+func (c *Context) selectSource(name string, w waitCall, sources []Source) (int, error) {
 	w.sources = c.validateSources(sources)
 	c.activation.dryRuns.noteSelectSources(w)
 	cp := c.replayOrWait(w)
@@ -139,7 +155,7 @@ func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *
 	for _, s := range w.sources {
 		var isReady bool
 		if s.child == nil {
-			_, isReady = c.activation.signals.nextSignal(c, r, s, isLate)
+			_, isReady = c.activation.signals.nextSignal(c, r, w.name, s, isLate)
 		} else {
 			isReady = c.isChildReady(r, w, *s.child, isLate)
 		}

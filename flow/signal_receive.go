@@ -16,8 +16,8 @@ type signalState struct {
 // maxDecodeErrorBytes limits the error text stored with a signal, so that the errors of 1,000 signals cannot fill the run's document.
 const maxDecodeErrorBytes = 300
 
-// nextSignal returns the oldest unread signal that the wait can take.
-func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time.Time) bool) (signal, bool) {
+// nextSignal returns the oldest unread signal of w that the named wait can take.
+func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isLate func(time.Time) bool) (signal, bool) {
 	a := c.activation
 	for _, s := range r.Signals {
 		if s.Name != w.signalName || a.history.HasConsumed(s.Number) {
@@ -26,7 +26,7 @@ func (st *signalState) nextSignal(c *Context, r *run, w source, isLate func(time
 		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) { // left unread, s makes the cancelled run start over, and is handled then
 			continue
 		}
-		if isLate(s.At) {
+		if isLate(s.At) || c.mustCancelBefore(r, s, name) {
 			break
 		}
 		err := w.checkPayloadDecodes(a.Engine, s.Payload)

@@ -12,8 +12,9 @@ import (
 // there is one. It may be called repeatedly with one name, but in only one branch of a Parallel, ForEach or Map.
 //
 // The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout takes any
-// unread signal without waiting. A signal that was sent before the deadline, by the sender's clock, takes precedence over a cancellation
-// and a timeout. A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals.
+// unread signal without waiting. A signal that was sent before the deadline, by the sender's clock, takes precedence over a timeout.
+// A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals. A signal also takes
+// precedence over a cancellation, but under Options.Strict only if the signal came first.
 //
 // In a cancelled run, WaitForSignal skips a signal from Workflow.SignalWithStart, unless the signal was sent before Engine.Cancel. The
 // skipped signal stays unread, so that the run can receive it after starting over.
@@ -50,7 +51,8 @@ func (c *Context) newTimedWait(name string, timeout time.Duration) waitCall {
 }
 
 // Sleep suspends the run for d, counted from when the call is first reached, by Config.Clock. name must be unique
-// among the run's sleeps. The only error is ErrCancelled.
+// among the run's sleeps. A sleep that is over at once reads the run, so a d of zero notices every Engine.Cancel that has returned.
+// The only error is ErrCancelled.
 func Sleep(c *Context, name string, d time.Duration) error {
 	return SleepUntil(c, name, c.activation.now().Add(d))
 }
@@ -61,14 +63,19 @@ func SleepUntil(c *Context, name string, t time.Time) error {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Sleep", validateName("name", name))
-	if epoch := time.Unix(0, 0); t.Before(epoch) { // the zero time would mean no deadline, and the run would sleep forever
-		t = epoch
+	w := waitCall{name: runformat.SleepKind.Call(name), deadline: c.validateDeadline("SleepUntil", t), outcomeAtDeadline: runlog.KindResult}
+	return c.deliverCheckpointError(c.replayOrWait(w), name)
+}
+
+// validateDeadline returns the deadline of a call that waits until t, or blocks the run if t cannot be stored.
+func (c *Context) validateDeadline(caller string, t time.Time) time.Time {
+	if epoch := time.Unix(0, 0); t.Before(epoch) { // the zero time would mean no deadline, and the run would wait forever
+		return epoch
 	}
 	if !document.FitsTime(roundUpForTimer(t)) {
-		c.blockIfInvalid("SleepUntil", invalid("t", "must be before the year 10000"))
+		c.blockIfInvalid(caller, invalid("t", "must be before the year 10000"))
 	}
-	cp := c.replayOrWait(waitCall{name: runformat.SleepKind.Call(name), deadline: t, outcomeAtDeadline: runlog.KindResult})
-	return c.deliverCheckpointError(cp, name)
+	return t
 }
 
 // waitCall is a call that waits for a signal, for one of several sources, or only for a deadline.
@@ -76,6 +83,7 @@ type waitCall struct {
 	name              string    // the name of the call's checkpoint
 	deadline          time.Time // zero if there is none; a replay ignores it, and uses the deadline stored when the call was first reached
 	outcomeAtDeadline string    // the checkpoint's kind if the deadline comes first: KindResult for a sleep, or else KindTimeout
+	isDeadlineFixed   bool      // a source is late from the deadline on, even if it was ready when the call was first reached
 	signalSource      source    // the awaited signal; set only by WaitForSignal
 	sources           []source  // the awaited signals and children; set only by Select
 }
@@ -117,14 +125,14 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	// Before reporting a timeout, require a read of the run from the deadline or later. An older read could lack a signal that came in time.
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
-	if isOver && !w.isSleep() {
+	if isOver && (isNew || !w.isSleep()) {
 		if notBefore = state.Until; isNew {
 			notBefore = a.now().Add(1) // a time in the future forces a new read of the run, even if a test's clock stands still
 		}
 	}
 	r := c.recentRun(notBefore)
 	isLate := func(at time.Time) bool {
-		return !isNew && !state.Until.IsZero() && !at.Before(state.Until) && at.After(state.Since)
+		return !state.Until.IsZero() && !at.Before(state.Until) && (w.isDeadlineFixed || !isNew && at.After(state.Since))
 	}
 	switch cp := c.checkSources(r, w, isLate); {
 	case cp != nil:
@@ -147,8 +155,8 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 	if w.sources != nil {
 		return c.checkSelect(r, w, isLate)
 	}
-	if s, ok := c.activation.signals.nextSignal(c, r, w.signalSource, isLate); ok {
-		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number}
+	if s, ok := c.activation.signals.nextSignal(c, r, w.name, w.signalSource, isLate); ok {
+		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number, SentAt: s.At}
 	}
 	return nil
 }

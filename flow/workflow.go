@@ -22,7 +22,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 	var def workflowFunc
 	if fn != nil {
 		def = func(c *Context, input payload) (payload, error) {
-			out, err := fn(c, decodeOrBlockRun[In](c, "the input", input))
+			out, err := fn(c, decodeInput[In](c, input))
 			if next := asContinueAsNew(err); next != nil {
 				input, err := encodeInput[In](e, c.RunID(), next.in)
 				c.blockIfInvalid("ContinueAsNew", err)

@@ -12,6 +12,8 @@ type Cancellation struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
 	At      time.Time     `json:"at"`
 	Reason  string        `json:"reason,omitempty"`
+	// FirstLaterSignal is the number of the first signal that follows the cancellation. It is 0 if an earlier release cancelled the run.
+	FirstLaterSignal int64 `json:"first_later_signal,omitempty"`
 }
 
 // CurrentCancellation returns the zero value if the run is not cancelled, or if an earlier release has cancelled or continued it.

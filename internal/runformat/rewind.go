@@ -22,3 +22,19 @@ func (s *State) CurrentRewind() Rewind {
 	}
 	return s.Rewound
 }
+
+// Exceptions lists the calls that rewinds have kept out of order. A later rewind may keep them again without naming them.
+type Exceptions struct {
+	ValidIn   bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	All       []string      `json:"all"`
+	Unreached []string      `json:"unreached,omitempty"` // those that no replay has reached since the latest rewind
+}
+
+// CurrentExceptions returns the exceptions of the run's generation. An earlier release records only those of its latest rewind.
+func (s *State) CurrentExceptions() Exceptions {
+	if s.Exceptions.ValidIn == s.Generation {
+		return s.Exceptions
+	}
+	except := s.CurrentRewind().Except
+	return Exceptions{ValidIn: s.Generation, All: except, Unreached: except}
+}

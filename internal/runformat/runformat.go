@@ -81,6 +81,7 @@ type State struct {
 	PublishedAfter int64        `json:"published_after,omitempty"` // the signal of the last Answer that Published includes
 	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
 	Rewound        Rewind       `json:"rewound,omitzero"`          // read it with CurrentRewind
+	Exceptions     Exceptions   `json:"exceptions,omitzero"`       // read it with CurrentExceptions
 }
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.

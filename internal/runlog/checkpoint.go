@@ -67,6 +67,7 @@ type Checkpoint struct {
 	StreamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
 	At                  time.Time
+	SentAt              time.Time // when Signal was sent; zero if an earlier release sent or consumed it
 	Duration            time.Duration
 	Role                runformat.StepRole // empty unless the call is a step
 	Action              string             // for KindAction, the registered name
@@ -110,6 +111,9 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	if cp.Signal != 0 {
 		doc = bsoncore.AppendInt64Element(doc, "signal", cp.Signal)
 	}
+	if !cp.SentAt.IsZero() {
+		doc = bsoncore.AppendDateTimeElement(doc, "sent_at", cp.SentAt.UnixMilli())
+	}
 	doc = bsoncore.AppendInt64Element(doc, "attempts", int64(cp.Attempts))
 	doc = bsoncore.AppendDateTimeElement(doc, "at", cp.At.UnixMilli())
 	doc = bsoncore.AppendInt64Element(doc, "seq", int64(cp.Seq))
@@ -144,6 +148,8 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
 	at, _ := doc.Lookup("at").TimeOK()
 	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
+	sentAt, _ := doc.Lookup("sent_at").TimeOK()
+	cp.SentAt = sentAt.UTC()
 	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
 	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()
 	var reason string

@@ -1,0 +1,30 @@
+package flow
+
+import (
+	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// An exception of Rewind is a stored call that follows a call without a checkpoint, so Options.Strict cannot require a replay to reach it.
+// Once a replay has reached it, it is an ordinary stored call again. Otherwise a later deploy could rename and repeat it.
+
+// exceptionsAfterRewind includes those of earlier rewinds, because their checkpoints count as older than the steps that were repeated.
+func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions {
+	earlier := slices.DeleteFunc(slices.Clone(w.run.CurrentExceptions().All), func(name string) bool {
+		return w.kept.Get(w.run.currentCall(name)) == nil && w.kept.Get(name) == nil
+	})
+	all := slices.Compact(slices.Sorted(slices.Values(append(earlier, w.args.Except...))))
+	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}
+}
+
+func (a *activation) applyReachedExceptionsLocked(r *run) {
+	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {
+		exceptions.Unreached = slices.DeleteFunc(slices.Clone(exceptions.Unreached), func(name string) bool {
+			return a.position.usedNames[r.currentCall(name)]
+		})
+		r.Exceptions = exceptions
+	}
+}

@@ -1,0 +1,111 @@
+package flow
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// This file compares a run's stored calls with those of its function, for Options.Strict and CheckReplay.
+
+// HasCall reports whether the run has stored the call with the given name. A stored call is a checkpoint, a wait that the run has
+// reached, or a step with a failed or interrupted attempt. HasCall lets changed code keep a call for only the runs that have made it.
+//
+// name is as in Checkpoint.Name, such as "step pay", "sleep month", "signal shipped#1" or "start " and a child's ID. "step pay" and
+// "action pay" mean the same. Any other kind of name blocks the run.
+//
+// Use the result only to decide whether to make that call, or the call that replaces it. The result changes once the run makes the call,
+// so a replay could not repeat any other decision. HasCall stores nothing, and also works without Options.Strict.
+func (c *Context) HasCall(name string) bool {
+	c.beginExclusiveUse()
+	defer c.endExclusiveUse()
+	a, call, names := c.activation, runformat.ParseCall(name), []string{name}
+	switch call.Kind {
+	case runformat.StepKind, runformat.ActionKind:
+		names = []string{runformat.StepCall(call.Name, 0), runformat.ActionKind.Call(call.Name), a.initial.currentCall(name)}
+	case runformat.ChildStartKind, runformat.ChildKind:
+		names = []string{runformat.ChildCall(call.Name, 0), runformat.ChildStartKind.Call(call.Name)}
+	case runformat.SleepKind, runformat.SelectKind, runformat.MapKind, runformat.NowKind:
+	default:
+		if call.Kind != runformat.SignalKind || call.Wait < 1 {
+			c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
+		}
+	}
+	return slices.ContainsFunc(names, a.isStoredCall)
+}
+
+// isStoredCall counts a wait that is no longer pending, because blocking a run clears that flag.
+func (a *activation) isStoredCall(name string) bool {
+	call, hasState := a.initial.Calls[name]
+	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && call.Select == ""
+}
+
+// storedCalls returns the names of the run's stored calls. A name may occur twice.
+func (a *activation) storedCalls() []string {
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(a.initial.Calls)), func(name string) bool { return !a.isStoredCall(name) })
+	return slices.AppendSeq(names, maps.Keys(a.history.All()))
+}
+
+// missedCalls returns those of the calls that the dry run d had to reach, and has missed.
+func (a *activation) missedCalls(d dryRun, calls []string) []string {
+	waits, isExcepted := d.waits(), map[string]bool{}
+	for _, name := range a.initial.CurrentExceptions().Unreached {
+		isExcepted[a.initial.currentCall(name)] = true
+	}
+	return slices.DeleteFunc(calls, func(name string) bool {
+		if d.reached.has(name) || waits[name] {
+			return true
+		}
+		call := a.initial.currentCall(name)
+		return isExcepted[call] || isChildResult(name) && waits[call] // a child's result may be stored before its start
+	})
+}
+
+// checkIfStrict makes the dry run of Options.Strict, and records whether it blocks the run. A check during the real replay would come too
+// late: an earlier branch or call could already have begun a step, or stored a Keep.
+func (a *activation) checkIfStrict() error {
+	r, dr := a.initial, &a.dryRuns
+	if !a.opts.Strict || r.IsUndoing() || runformat.IsSchedule(r.ID, r.DefinitionID) {
+		return nil
+	}
+	calls := a.storedCalls()
+	if dr.needsNoSearch = len(r.CurrentExceptions().Unreached) == 0; len(calls) == 0 {
+		return nil
+	}
+	d := dr.runDry(dryRunOptions{precedesReplay: true, abort: a.ctx.Done()})
+	if dr.strictBug = d.activationFailure; dr.strictBug == nil {
+		dr.strictBug = a.missedCallsBug(a.missedCalls(d, calls), d.stoppedAt)
+	}
+	if dr.strictBug == nil {
+		return nil
+	}
+	dr.needsNoSearch = true
+	_, err := a.view.refresh() // if the run was deleted or replaced during the read of its checkpoints, the verdict may be false
+	return err
+}
+
+const replayHangsMessage = "the workflow has not reached its next calls within a minute; a branch must not wait for another, " +
+	"as on a channel, and slow work belongs in a step"
+
+// missedCallsBug returns nil if no call is missed. The first line of the error names only the oldest missed call, so that it is the same
+// for runs that have come further.
+func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
+	if len(missed) == 0 {
+		return nil
+	}
+	seqOf := func(name string) int { return cmp.Or(a.history.Get(name), &checkpoint{Seq: math.MaxInt}).Seq }
+	oldest := slices.MinFunc(missed, func(x, y string) int { return cmp.Or(cmp.Compare(seqOf(x), seqOf(y)), cmp.Compare(x, y)) })
+	found := "returns"
+	if len(stoppedAt) > 0 {
+		found = "stops at " + quoteNames(stoppedAt)
+	}
+	return &bugError{message: fmt.Sprintf("workflow %q does not reach the stored call %q\n"+
+		"If that call was renamed or removed, restore it, or make it whenever c.HasCall(%[2]q) is true. "+
+		"If a call or a return was added before it, let older runs skip that with flow.Version. "+
+		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.\n"+
+		"The replay %s, and misses %s.", a.initial.DefinitionID, oldest, found, quoteNames(missed))}
+}

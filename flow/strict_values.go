@@ -1,0 +1,129 @@
+package flow
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"reflect"
+	"strings"
+	"sync"
+
+	"github.com/execstore/mongostore/internal/codec"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runlog"
+)
+
+// valueChecker makes an activation and its dry runs reject a stored value that would lose a member when it is decoded. It remembers the
+// values that need no further check. It is safe for concurrent use, and a nil valueChecker checks nothing.
+type valueChecker struct{ wholeValues sync.Map }
+
+// markWhole exempts a result that this activation has encoded.
+func (v *valueChecker) markWhole(cp *checkpoint) {
+	if v != nil {
+		v.wholeValues.Store(cp, true)
+	}
+}
+
+// decodeInput decodes the run's input, or blocks the run.
+func decodeInput[In any](c *Context, input payload) In {
+	in := decodeOrBlockRun[In](c, "the input", input)
+	if a := c.activation; a.values != nil {
+		const remedy = " If the input itself is wrong, terminate the run, and start another."
+		c.stopIf(lostMemberBug(a, input, in, fmt.Sprintf("the input of workflow %q", a.initial.DefinitionID), remedy))
+	}
+	return in
+}
+
+// decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, because a webhook sends more than its reader wants.
+func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
+	subject := "the checkpoint " + cp.Name
+	if cp.Resolved {
+		subject = fmt.Sprintf("rewind the run to %q, and resolve it again: its resolved result", cp.Name)
+	}
+	v, err := decodeAs[T](a.Engine, cp.Data)
+	if err != nil {
+		return v, bugf("%s %v", subject, err)
+	}
+	if a.values == nil || cp.Kind == runlog.KindSignal {
+		return v, nil
+	}
+	type check struct {
+		*checkpoint
+		reflect.Type
+	}
+	_, isOwn := a.values.wholeValues.Load(cp)
+	if _, isChecked := a.values.wholeValues.Load(check{cp, reflect.TypeFor[T]()}); isOwn || isChecked {
+		return v, nil
+	}
+	if err = lostMemberBug(a, cp.Data, v, subject, ""); err == nil {
+		a.values.wholeValues.Store(check{cp, reflect.TypeFor[T]()}, true)
+	}
+	return v, err
+}
+
+// checkOpenActions returns a bug if an action that may still be attempted or undone would not get its stored values whole. It needs no
+// replay, so it also covers a run that is undoing.
+func (a *activation) checkOpenActions() error {
+	if a.values == nil || !a.history.HasActions() {
+		return nil
+	}
+	for _, action := range a.actions() {
+		if def := a.actionsByName[action.Action]; def != nil && (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) {
+			record := a.history.Get(runformat.ActionKind.Call(action.Step))
+			if err := def.checkValues(a, record, a.history.Get(a.initial.currentCall(record.Name))); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func checkActionValues[In, Out any](a *activation, record, result *checkpoint) (err error) {
+	defer func() {
+		if p := recover(); p != nil { // no branch is active, so a panic in a decoder would count as a crash of the run
+			err = bugf("the action of %q cannot decode its values: panic: %v", record.Name, p)
+		}
+	}()
+	if _, err = decodeCheckpoint[In](a, record); err == nil && result != nil {
+		_, err = decodeCheckpoint[Out](a, result)
+	}
+	return err
+}
+
+// lostMemberBug returns a bug if decoded lacks a member of stored. The error omits the member's value, which Config.Codec may encrypt.
+func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, remedy string) error {
+	before, after, err := a.toComparableJSON(unpackPayload(stored), decoded)
+	if err != nil {
+		return bugf("%s cannot be encoded again as %v: %v", subject, reflect.TypeFor[T](), err)
+	}
+	path, isLost := codec.FindLostMember(before, after, reflect.TypeFor[T]())
+	if !isLost {
+		return nil
+	}
+	return bugf("%s has the member %q, which the type %v would lose\n"+
+		"If the field was renamed, keep its stored name in a JSON tag. If it was removed, restore it until its runs have finished. "+
+		"If newer code has added it, the run continues on an engine with that code.%s", subject, path, reflect.TypeFor[T](), remedy)
+}
+
+// toComparableJSON returns a stored value and the encoding of its decoded form. Both are nil if the value has no members to compare.
+func (a *activation) toComparableJSON(stored payload, decoded any) (before, after []byte, err error) {
+	if stored.JSON == "" {
+		again, err := a.encode(a.initial.ID, "value", decoded, math.MaxInt)
+		return a.toGenericJSON(stored), a.toGenericJSON(again), err
+	}
+	if strings.Contains(stored.JSON, "{") {
+		before = []byte(stored.JSON)
+		after, err = json.Marshal(decoded)
+	}
+	return before, after, err
+}
+
+// toGenericJSON converts the output of a custom Config.Codec to JSON. It returns nil if the codec cannot decode into an interface.
+func (a *activation) toGenericJSON(p payload) (text []byte) {
+	defer func() { _ = recover() }() // a codec for fixed types may panic on any other
+	var generic any
+	if a.decode(p, &generic) == nil {
+		text, _ = json.Marshal(generic)
+	}
+	return text
+}

@@ -1,0 +1,81 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// FindLostMember compares stored JSON with again, the JSON of the value of type t that it was decoded into. It returns the path of a member
+// that is not empty in stored, and absent from again. The path has "[]" for any item of an array. If a text is nil, nothing is lost.
+func FindLostMember(stored, again []byte, t reflect.Type) (path string, isLost bool) {
+	if stored == nil || again == nil || bytes.Equal(bytes.TrimLeft(stored, jsonSpace), again) {
+		return "", false
+	}
+	path, isLost = findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again))
+	return strings.TrimPrefix(path, "."), isLost
+}
+
+func parseTree(text []byte) (tree any) {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber() // a number beyond float64 would be an error
+	_ = decoder.Decode(&tree)
+	return tree
+}
+
+func findLostMember(stored, again any) (path string, isLost bool) {
+	switch stored := stored.(type) {
+	case map[string]any:
+		members, _ := again.(map[string]any)
+		for _, name := range slices.Sorted(maps.Keys(stored)) {
+			if isEmpty(stored[name]) {
+				continue
+			}
+			value, isPresent := lookUpMember(members, name)
+			if path, isLost = findLostMember(stored[name], value); !isPresent {
+				return "." + name, true
+			} else if isLost {
+				return "." + name + path, true
+			}
+		}
+	case []any:
+		items, _ := again.([]any)
+		items = append(items, make([]any, max(len(stored)-len(items), 0))...)
+		for i, item := range stored {
+			if path, isLost = findLostMember(item, items[i]); isLost {
+				return "[]" + path, true
+			}
+		}
+	}
+	return "", false
+}
+
+// lookUpMember prefers the exact name, and otherwise ignores case, as encoding/json does.
+func lookUpMember(members map[string]any, name string) (any, bool) {
+	if value, ok := members[name]; ok {
+		return value, true
+	}
+	for other, value := range members {
+		if strings.EqualFold(other, name) {
+			return value, true
+		}
+	}
+	return nil, false
+}
+
+// isEmpty reports whether the option omitempty would omit the value, or it is a zero time.Time.
+func isEmpty(value any) bool {
+	switch value := value.(type) {
+	case map[string]any:
+		return len(value) == 0
+	case []any:
+		return len(value) == 0
+	case json.Number:
+		number, err := value.Float64()
+		return number == 0 && err == nil
+	}
+	return value == nil || value == false || value == "" || value == "0001-01-01T00:00:00Z"
+}
