@@ -278,3 +278,9 @@ func TestInvalidUTF8IsFoundBehindAnEscapeInEveryGoVersion(t *testing.T) {
 	t.Parallel()
 	require.Equal(t, "contains text that is not UTF-8", jsonProblem(t, escapesInvalid{invalidUTF8}))
 }
+
+func TestQuotedFieldIgnoresTheValueOfAnEarlierType(t *testing.T) {
+	t.Parallel()
+	text := `{"` + ifJSONv2("F", "€") + `":true}`
+	require.NoError(t, codec.DecodeJSON([]byte(text), newOfSameType(withTag("€,string", 0))))
+}

@@ -34,12 +34,17 @@ func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
 	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
 		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name) == field
 	})
-	return field.typ != nil && !isTaken && (field.isQuoted || canDecode(m.value, field.typ))
+	return field.typ != nil && !isTaken && field.canDecode(m.value)
 }
 
-func canDecode(value []byte, t reflect.Type) bool {
+func (f namedField) canDecode(value []byte) bool {
 	defer func() { _ = recover() }() // a user's method may panic on the value of another type
-	return json.Unmarshal(value, reflect.New(t).Interface()) == nil
+	field := reflect.StructField{Name: "F", Type: f.typ}
+	if f.isQuoted {
+		field.Tag = `json:",string"`
+	}
+	holder := reflect.New(reflect.StructOf([]reflect.StructField{field})).Interface()
+	return json.Unmarshal(joinMembers('{', jsonMember{"F", value}), holder) == nil
 }
 
 // flatten moves the members of the object members[i] into members. It sets that object to nil if all have moved.
