@@ -30,9 +30,13 @@ func StartChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In,
 	defer c.endCall()
 	o, err := atMostOne(opts)
 	c.blockIfInvalid("StartChild", err)
-	ch, _, err := startOrReplayChild(c, "StartChild", w, id, in, &o)
+	ch, result, err := startOrReplayChild(c, "StartChild", w, id, in, &o)
 	if err != nil {
 		return nil, err
+	}
+	if c.activation.values != nil && result != nil && result.Kind == runlog.KindResult { // a dry run may stop before it reaches Wait
+		_, err = decodeCheckpoint[Out](c.activation, result)
+		c.stopIf(err)
 	}
 	return &Child[Out]{ch}, nil
 }

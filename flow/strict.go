@@ -29,11 +29,12 @@ func (c *Context) HasCall(name string) bool {
 		names = []string{runformat.StepCall(call.Name, 0), runformat.ActionKind.Call(call.Name), a.initial.currentCall(name)}
 	case runformat.ChildStartKind, runformat.ChildKind:
 		names = []string{runformat.ChildCall(call.Name, 0), runformat.ChildStartKind.Call(call.Name)}
-	case runformat.SleepKind, runformat.SelectKind, runformat.MapKind, runformat.NowKind:
+	case runformat.SleepKind, runformat.SelectKind, runformat.MapKind, runformat.NowKind, runformat.SignalKind:
 	default:
-		if call.Kind != runformat.SignalKind || call.Wait < 1 {
-			c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
-		}
+		names = nil
+	}
+	if names == nil || call.Name == "" || call.Kind == runformat.SignalKind && call.Wait < 1 {
+		c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
 	}
 	return slices.ContainsFunc(names, a.isStoredCall)
 }

@@ -107,13 +107,16 @@ func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, rem
 
 // toComparableJSON returns a stored value and the encoding of its decoded form. Both are nil if the value has no members to compare.
 func (a *activation) toComparableJSON(stored payload, decoded any) (before, after []byte, err error) {
-	if stored.JSON == "" {
-		again, err := a.encode(a.initial.ID, "value", decoded, math.MaxInt)
-		return a.toGenericJSON(stored), a.toGenericJSON(again), err
-	}
 	if strings.Contains(stored.JSON, "{") {
-		before = []byte(stored.JSON)
 		after, err = json.Marshal(decoded)
+		return []byte(stored.JSON), after, err
+	}
+	if stored.JSON != "" {
+		return nil, nil, nil
+	}
+	if before = a.toGenericJSON(stored); before != nil {
+		stored, err = a.encode(a.initial.ID, "value", decoded, math.MaxInt)
+		after = a.toGenericJSON(stored)
 	}
 	return before, after, err
 }

@@ -38,6 +38,15 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
 	{"flow: a checkpoint that does not decode is returned as an error", "tests/flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
+	{"flow: strict: a missed call does not block the run", "tests/flow", "TestStrictRunIsNotChargedTwiceAfterARename"},
+	{
+		"flow: strict: a wait of a blocked run is no stored call",
+		"tests/flow", "TestStrictRunIsBlockedExactlyIfADeployHidesAStoredCall/step_before_the_wait",
+	},
+	{"flow: strict: an input may lose a member", "tests/flow", "TestStrictRunWithAnUnknownMemberDoesNotBegin"},
+	{"flow: strict: an undo gets an input that has lost a member", "tests/flow", "TestStrictUndoWaitsForItsWholeInput"},
+	{"flow: strict: a signal overtakes an earlier Cancel", "tests/flow", "TestStrictOutcomeDependsOnlyOnTheOrderOfArrival/cancel_signal"},
+	{"flow: strict: a signal overtakes an earlier timeout", "tests/flow", "TestStrictOutcomeDependsOnlyOnTheOrderOfArrival/timeout_signal"},
 	{"flow: a suspension is returned as an error", "tests/flow", "TestSuspensionIsNotAnErrorAndRunsDeferredFunctions"},
 	{"flow: a database error is returned to the function", "tests/flow", "TestDatabaseErrorIsNeverReturnedByCall"},
 	{

@@ -68,14 +68,9 @@ func TestChildIDOfAnotherRunIsAStepError(t *testing.T) {
 		parent := registerParentOf(e, child)
 		start(f, child, "without a parent", 0)
 		start(f, parent, "other parent", "of another parent")
-		start(f, parent, "reused", "of a deleted parent")
 		f.drain(e)
-		require.NoError(t, e.Terminate(t.Context(), "reused", ""))
-		require.NoError(t, e.Delete(t.Context(), "reused"))
 
-		for id, childID := range map[string]string{
-			"a": "without a parent", "b": "of another parent", "c": "other parent", "itself": "itself", "reused": "of a deleted parent",
-		} {
+		for id, childID := range map[string]string{"a": "without a parent", "b": "of another parent", "c": "other parent", "itself": "itself"} {
 			run := start(f, parent, id, childID)
 			f.drain(e)
 

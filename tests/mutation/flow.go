@@ -24,8 +24,38 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a checkpoint that does not decode is returned as an error", File: "flow/context.go",
-		Old: `return decodeOrBlockRun[T](c, "the checkpoint "+cp.Name, cp.Data), nil`,
-		New: "return decodeAs[T](c.activation.Engine, cp.Data)",
+		Old: "v, err = decodeCheckpoint[T](c.activation, cp)",
+		New: "if true { return decodeAs[T](c.activation.Engine, cp.Data) }",
+	},
+	{
+		Rule: "flow: strict: a missed call does not block the run", File: "flow/strict.go",
+		Old: "if len(missed) == 0 {",
+		New: "if true {",
+	},
+	{
+		Rule: "flow: strict: a wait of a blocked run is no stored call", File: "flow/strict.go",
+		Old: "hasState && isWaitName(name)",
+		New: "hasState && call.Pending && isWaitName(name)",
+	},
+	{
+		Rule: "flow: strict: an input may lose a member", File: "flow/strict_values.go",
+		Old: "if a := c.activation; a.values != nil {",
+		New: "if a := c.activation; false {",
+	},
+	{
+		Rule: "flow: strict: an undo gets an input that has lost a member", File: "flow/strict_values.go",
+		Old: "if a.values == nil || !a.history.HasActions() {",
+		New: "if a.values == nil || a.initial.IsUndoing() {",
+	},
+	{
+		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/cancel.go",
+		Old: "s.Number >= first",
+		New: "s.Number > first",
+	},
+	{
+		Rule: "flow: strict: a signal overtakes an earlier timeout", File: "flow/cancel.go",
+		Old: "cause.FirstLaterSignal = r.Signals[i].Number",
+		New: "",
 	},
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
