@@ -49,6 +49,7 @@ type fleetConfig struct {
 	engines  int // 0 means 1
 	workers  int // of each engine; 0 means the default
 	limit    flow.Limit
+	strict   bool
 	workflow func(c *flow.Context, input int) error
 
 	countsBytes bool // optional, so that monitoring replies does not slow the timed rows
@@ -84,7 +85,7 @@ func (f *fleet) addMember(config fleetConfig) (err error) {
 	if m.client, err = connect(&f.commands, clientOpts); err != nil {
 		return err
 	}
-	opts := flow.Options{Workers: config.workers}
+	opts := flow.Options{Workers: config.workers, Strict: config.strict}
 	if config.limit != (flow.Limit{}) {
 		opts.Limits = map[string]flow.Limit{limitName: config.limit}
 	}
