@@ -33,7 +33,8 @@ type PreviewCall struct {
 }
 
 // UncheckedJSONWarning applies to every value that an operator types.
-const UncheckedJSONWarning = "The JSON is not checked against the workflow's type, and is stored unencrypted. A wrong type blocks the run."
+const UncheckedJSONWarning = "The JSON is not checked against the workflow's type, and is stored unencrypted. " +
+	"A wrong type blocks the run. With flow.Options.Strict, so does a misspelt or unknown member."
 
 // Refusal says why a run's state forbids a repair, and what to do instead. Nothing was changed.
 type Refusal string
