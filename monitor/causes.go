@@ -14,6 +14,8 @@ import (
 type causeListing[T any] struct {
 	read    func(cursor string, limit int) (items []T, next string, err error)
 	causeOf func(T) string
+	// differenceOf returns the difference that blocks a strict run. It is nil if the items are not runs.
+	differenceOf func(T) causes.Difference
 	// isListed applies the listing's other filters. If it is nil, all items are listed.
 	isListed func(T) bool
 	// rowsThatFit returns how many leading rows the page can show. If it is nil, the page can show all.
@@ -38,6 +40,7 @@ type causeSummary struct {
 
 type causeGroup struct {
 	Text, URL string
+	Remedy    string // set only if the cause blocks strict runs; it is that of the first run
 	Count     int
 	Current   bool
 }
@@ -80,7 +83,7 @@ func (l causeListing[T]) interpretFilter(r *pageRequest, window []T) causeFilter
 		return causeFilter{unescapeFilterValue(group), true}
 	}
 	text, _, _ := firstMatching(readingsOf(r.query.Get("cause")), func(text string) (bool, error) {
-		return slices.ContainsFunc(window, func(item T) bool { return causes.Matches(l.causeOf(item), text) }), nil
+		return slices.ContainsFunc(window, func(item T) bool { return l.matches(item, text) }), nil
 	})
 	if admin.TrimInvisible(text) == "" {
 		return causeFilter{}
@@ -93,11 +96,22 @@ func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positio
 		if l.isListed != nil && !l.isListed(item) {
 			continue
 		}
-		if f.isGroup && l.groupOf(item) == f.text || !f.isGroup && causes.Matches(l.causeOf(item), f.text) {
+		if f.isGroup && l.groupOf(item) == f.text || !f.isGroup && l.matches(item, f.text) {
 			matching, positions = append(matching, item), append(positions, i)
 		}
 	}
 	return matching, positions
+}
+
+func (l causeListing[T]) matches(item T, text string) bool {
+	return causes.Matches(l.causeOf(item), text) || strings.Contains(l.difference(item).Group, text)
+}
+
+func (l causeListing[T]) difference(item T) causes.Difference {
+	if l.differenceOf == nil {
+		return causes.Difference{}
+	}
+	return l.differenceOf(item)
 }
 
 func (l causeListing[T]) url(f causeFilter, after string) string {
@@ -112,6 +126,9 @@ func (l causeListing[T]) url(f causeFilter, after string) string {
 const maxCausePatternBytes = 1000
 
 func (l causeListing[T]) groupOf(item T) string {
+	if d := l.difference(item); d.Group != "" {
+		return truncateBytes(d.Group, maxCausePatternBytes)
+	}
 	cause := l.causeOf(item)
 	if _, known := l.groups[cause]; !known {
 		l.groups[cause] = truncateBytes(causes.Group(shownLinesOf(cause)), maxCausePatternBytes)
@@ -130,21 +147,28 @@ func (l causeListing[T]) summarize(window []T, filter causeFilter, after, next s
 			s.Hidden = append(s.Hidden, namedValue{l.params[i], l.params[i+1]})
 		}
 	}
-	counts := map[string]int{}
-	for _, item := range window {
-		counts[l.groupOf(item)]++
-	}
-	for text, count := range counts {
-		group := causeFilter{text, true}
-		s.Groups = append(s.Groups, causeGroup{text, l.url(group, after), count, group == filter})
-	}
-	slices.SortFunc(s.Groups, func(a, b causeGroup) int { return cmp.Or(b.Count-a.Count, strings.Compare(a.Text, b.Text)) })
+	s.Groups = l.countGroups(window, filter, after)
 	shown := min(len(s.Groups), rowsPerPreviewTable)
 	for _, g := range s.Groups[shown:] {
 		s.Others += g.Count
 	}
 	s.Groups = s.Groups[:shown]
 	return s
+}
+
+// countGroups returns all groups of the items, most frequent first.
+func (l causeListing[T]) countGroups(items []T, filter causeFilter, after string) (groups []causeGroup) {
+	members := map[string][]T{}
+	for _, item := range items {
+		text := l.groupOf(item)
+		members[text] = append(members[text], item)
+	}
+	for text, items := range members {
+		group := causeFilter{text, true}
+		groups = append(groups, causeGroup{text, l.url(group, after), l.difference(items[0]).Remedy, len(items), group == filter})
+	}
+	slices.SortFunc(groups, func(a, b causeGroup) int { return cmp.Or(b.Count-a.Count, strings.Compare(a.Text, b.Text)) })
+	return groups
 }
 
 // shownLinesOf drops the lines of a cause that the summary has no space for, such as most of a stack trace.

@@ -45,8 +45,7 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	if c.Failing > 0 {
 		data.failing, _, err = m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1)
 	}
-	data.Findings.addCount(urgencyBlocked, c.Blocked, "run is blocked by a bug", "runs are blocked by a bug",
-		pageURL("stuck", "only", onlyBlocked), describeMainCause(data.failing, true))
+	data.Findings.addBlockedRuns(data.failing, c)
 	data.Findings.addCount(urgencyFailing, c.Failing-c.Blocked, "run has a step that keeps failing", "runs have a step that keeps failing",
 		pageURL("stuck", "only", onlySteps), describeMainCause(data.failing, false))
 	data.Findings.addCount(urgencyRetrying, c.Retrying-c.Failing, "run is retrying after a recent failure",
@@ -55,6 +54,30 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 		data.Findings.add(urgencyUnchecked, "Only about 1,000 retrying runs were checked, so more may be failing", pageURL("stuck"), "")
 	}
 	return err
+}
+
+// addBlockedRuns adds a finding for each difference that blocks strict runs, and one for the other blocked runs.
+func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureCounts) {
+	var strict, others []runquery.Row
+	for _, row := range failing {
+		if row.Difference().Group != "" {
+			strict, c.Blocked = append(strict, row), c.Blocked-1
+		} else if row.Failure.IsBlocked() {
+			others = append(others, row)
+		}
+	}
+	atLeast, url := "", pageURL("stuck", "only", onlyBlocked)
+	if len(strict) > 0 && c.Failing > maxDisplayedCount { // the causes of the remaining runs are unknown
+		atLeast, c.Blocked = "At least ", len(others)
+	}
+	var differences findingList
+	listing := causeListing[runquery.Row]{differenceOf: runquery.Row.Difference, params: []string{"page", "stuck", "only", onlyBlocked}}
+	for _, g := range listing.countGroups(strict, causeFilter{}, "") {
+		text := atLeast + pluralize(g.Count, "run is", "runs are") + " blocked by a bug"
+		differences.add(urgencyBlocked, text, g.URL, escapeAndTruncate(g.Text+". "+g.Remedy, -1))
+	}
+	l.addFirst(differences, "more difference from the code blocks runs", "more differences from the code block runs", url)
+	l.addCount(urgencyBlocked, c.Blocked, "run is blocked by a bug", "runs are blocked by a bug", url, describeMainCause(others, true))
 }
 
 // describeMainCause returns an error of the most frequent cause among the blocked runs, or among the others.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/causes"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -56,6 +57,10 @@ func (item stuckItem) cause() string {
 	return "a step has not returned"
 }
 
+func (item stuckItem) difference() causes.Difference {
+	return cmp.Or(item.run, &runquery.Row{}).Difference()
+}
+
 func causeOfFailingRun(row runquery.Row) string { return cmp.Or(row.Failure.Error, causeUnknown) }
 
 // The values of the query parameter "only".
@@ -98,7 +103,7 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 	}
 	listing := causeListing[stuckItem]{
 		read:    func(cursor string, limit int) ([]stuckItem, string, error) { return m.readStuckItems(r, cursor, limit) },
-		causeOf: stuckItem.cause, isListed: filter.matches,
+		causeOf: stuckItem.cause, differenceOf: stuckItem.difference, isListed: filter.matches,
 		params: []string{"page", "stuck", "only", filter.only, "definition", escapeFilterValue(filter.workflow)},
 	}
 	data, title := &stuckRunsPage{Filter: filter.describe(), ListsRetrying: filter.only == onlyRetrying}, "Stuck"

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/causes"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
@@ -75,6 +76,7 @@ type pendingOrDeadEntry struct {
 	position   int64 // the sequence number, or a timer's time
 
 	runCondition runquery.Condition // set only for a run
+	difference   causes.Difference  // set only for a blocked strict run
 }
 
 // sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered.

@@ -68,6 +68,7 @@ func entryFromRetryingRun(row runquery.Row, isFailing bool) pendingOrDeadEntry {
 	e := pendingOrDeadEntry{
 		ID: row.ID, Kind: "run", Execution: row.ID, Status: row.Status, Call: f.Call, Failing: &isFailing, runCondition: row.Condition(),
 		Target: cmp.Or(row.ActivePath, f.Call), Attempts: f.Attempts, Error: f.Error, FailingSince: f.Since, PausedAt: row.PausedAt,
+		difference: row.Difference(),
 	}
 	if row.Status == runformat.Retrying {
 		e.DueAt = f.RetryAt

@@ -25,7 +25,7 @@ func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.
 	}
 	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range all {
-			if (err != nil || matches(e.Error)) && !yield(e, err) {
+			if (err != nil || matches(e.Error) || matches(e.difference.Group)) && !yield(e, err) {
 				return
 			}
 		}
@@ -42,17 +42,21 @@ type errorCauseCount struct {
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ
+	Remedy  string    `json:"remedy,omitempty"`  // set only if the cause blocks strict runs; it is that of Example, if any
 }
 
 // causeCounts holds the counts by causes.Group.
 type causeCounts map[string]*errorCauseCount
 
 func (all causeCounts) add(text string, failedAt time.Time) {
-	group := causes.Group(text)
+	all.addToGroup(causes.Group(text), text, "", failedAt)
+}
+
+func (all causeCounts) addToGroup(group, text, remedy string, failedAt time.Time) {
 	c := all[group]
 	switch {
 	case c == nil:
-		c = &errorCauseCount{Cause: text}
+		c = &errorCauseCount{Cause: text, Remedy: remedy}
 		all[group] = c
 	case c.Example == "" && c.Cause != text:
 		c.Cause, c.Example = group, c.Cause
@@ -80,7 +84,11 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 		if err != nil {
 			return err
 		}
-		counts.add(e.Error, failedAt(e))
+		if d := e.difference; d.Group != "" {
+			counts.addToGroup(d.Group, d.Text, d.Remedy, failedAt(e))
+		} else {
+			counts.add(e.Error, failedAt(e))
+		}
 		read.Add(1)
 	}
 	end()
@@ -93,6 +101,9 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 	}
 	return printItems(a, limit, emptyMessage, withoutErrors(counts.sorted()), func(c *errorCauseCount) {
 		a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 11+width))
+		if indent := strings.Repeat(" ", 11+width); c.Remedy != "" {
+			a.printf("%s-> %s\n", indent, wrapText(escapeLine(c.Remedy), indent+"   "))
+		}
 	})
 }
 

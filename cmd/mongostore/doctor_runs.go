@@ -1,7 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/runquery"
@@ -10,10 +13,14 @@ import (
 // reportFailingRuns reports the runs that flow.Stats counts as failing: the blocked ones, and the others.
 func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend) error {
 	var blocked, failing failureGroup
+	byDifference := map[string]*failureGroup{}
 	for row, err := range runs.runQueries().AllFailing(ctx) {
-		switch {
+		switch d := row.Difference(); {
 		case err != nil:
 			return err
+		case d.Group != "":
+			byDifference[d.Group] = cmp.Or(byDifference[d.Group], &failureGroup{})
+			byDifference[d.Group].add(row)
 		case row.Failure.IsBlocked():
 			blocked.add(row)
 		default:
@@ -21,12 +28,9 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 		}
 	}
 	list := "run `mongostore " + x.withQueue("stuck") + "` to list the runs; "
+	x.reportDifferences(byDifference)
 	if blocked.count > 0 {
-		fix := list + "deploy a fix, then run " + blocked.suggestRetry(x.app)
-		if !blocked.example.IsSchedule() {
-			fix += ", or end a run without undoing its effects, as in " + x.suggest("terminate -yes", blocked.example.ID)
-		}
-		x.addFinding(severityBad, pluralize(blocked.count, "run is", "runs are")+" blocked by a bug"+blocked.describe(x.app), fix)
+		x.reportBlockedRuns(&blocked, list+"deploy a fix, then run ")
 	}
 	if failing.count > 0 {
 		problem := pluralize(failing.count, "run has", "runs have") + " a step that has been failing for longer than flow.Options.StuckAfter"
@@ -34,6 +38,28 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 			list+"once the cause is fixed, "+failing.suggestRetry(x.app)+" ends the backoffs")
 	}
 	return nil
+}
+
+// reportDifferences adds a finding for each of the differences that block the most strict runs, and one that counts the rest.
+func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
+	const maxShown = 5
+	keys := slices.Sorted(maps.Keys(groups))
+	slices.SortStableFunc(keys, func(a, b string) int { return groups[b].count - groups[a].count })
+	for _, key := range keys[:min(len(keys), maxShown)] {
+		x.reportBlockedRuns(groups[key], groups[key].example.Difference().Remedy+" After the fix, run ")
+	}
+	if rest := len(keys) - maxShown; rest > 0 {
+		x.addFinding(severityBad, "and "+pluralize(rest, "more difference from the code blocks", "more differences from the code block")+" runs",
+			"run `mongostore "+x.withQueue("stuck -causes")+"` to list them")
+	}
+}
+
+// reportBlockedRuns completes fix with the commands that retry or end the runs.
+func (x *checkup) reportBlockedRuns(g *failureGroup, fix string) {
+	if fix += g.suggestRetry(x.app); !g.example.IsSchedule() {
+		fix += ", or end a run without undoing its effects, as in " + x.suggest("terminate -yes", g.example.ID)
+	}
+	x.addFinding(severityBad, pluralize(g.count, "run is", "runs are")+" blocked by a bug"+g.describe(x.app), fix)
 }
 
 // failureGroup summarizes failing runs.
@@ -49,7 +75,11 @@ func (g *failureGroup) add(row runquery.Row) {
 	} else if g.example.IsSchedule() {
 		g.example = row
 	}
-	g.causes.add(summarizeError(row.Failure.Error), row.Failure.Since)
+	if d := row.Difference(); d.Group != "" {
+		g.causes.addToGroup(d.Group, d.Text, d.Remedy, row.Failure.Since)
+	} else {
+		g.causes.add(summarizeError(row.Failure.Error), row.Failure.Since)
+	}
 }
 
 // suggestRetry names a single run, because -all also ends the backoffs of the other runs in the queue.

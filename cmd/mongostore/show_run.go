@@ -11,6 +11,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/causes"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/shellword"
 )
@@ -301,8 +302,12 @@ func formatCallName(name string) string {
 }
 
 func (a *app) printCall(line, detail string) {
-	a.printf("%s\n", escapeLine(line)) // not truncated, because rewind and resolve need the whole name
-	if detail != "" {
+	a.printf("%s\n", escapeLine(line))                   // not truncated, because rewind and resolve need the whole name
+	if causes.ParseDifference(detail, "").Remedy != "" { // the terminal's width would cut off the remedy
+		for line := range strings.SplitSeq(detail, "\n") {
+			a.printf("    %s\n", escapeLine(line))
+		}
+	} else if detail != "" {
 		a.printf("    %s\n", a.fitToTerminalWidth(detail, 4))
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/causes"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -85,6 +86,14 @@ func (r Row) IsFinished() bool { return runformat.IsFinished(r.Status) }
 
 // IsSchedule reports whether this is the internal run that holds a schedule's state, as opposed to a run of a workflow.
 func (r Row) IsSchedule() bool { return runformat.IsSchedule(r.ID, r.DefinitionID) }
+
+// Difference returns the mismatch with the deployed code that blocks a strict run, or the zero value.
+func (r Row) Difference() causes.Difference {
+	if !r.Failure.IsBlocked() {
+		return causes.Difference{}
+	}
+	return causes.ParseDifference(r.Failure.Error, r.ID)
+}
 
 var rowProjection = append(slices.Clip(document.RowFields), bson.E{Key: "run", Value: 1}, bson.E{Key: "dead_at", Value: 1})
 
