@@ -10,12 +10,14 @@ import (
 )
 
 // FindLostMember compares stored JSON with again, the JSON of the value of type t that it was decoded into. It returns the path of a member
-// that is not empty in stored, and absent from again. The path has "[]" for any item of an array. If a text is nil, nothing is lost.
+// that is not empty in stored, and absent from again. If a text is nil, nothing is lost.
+//
+// The path has "[]" for an item of an array or a Go map, so that it is the same for all values of the type, and reveals no key.
 func FindLostMember(stored, again []byte, t reflect.Type) (path string, isLost bool) {
 	if stored == nil || again == nil || bytes.Equal(bytes.TrimLeft(stored, jsonSpace), again) {
 		return "", false
 	}
-	path, isLost = findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again))
+	path, isLost = findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again), t)
 	return strings.TrimPrefix(path, "."), isLost
 }
 
@@ -26,7 +28,7 @@ func parseTree(text []byte) (tree any) {
 	return tree
 }
 
-func findLostMember(stored, again any) (path string, isLost bool) {
+func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool) {
 	switch stored := stored.(type) {
 	case map[string]any:
 		members, _ := again.(map[string]any)
@@ -34,23 +36,40 @@ func findLostMember(stored, again any) (path string, isLost bool) {
 			if isEmpty(stored[name]) {
 				continue
 			}
+			step, memberType := describeMember(t, name)
 			value, isPresent := lookUpMember(members, name)
-			if path, isLost = findLostMember(stored[name], value); !isPresent {
-				return "." + name, true
-			} else if isLost {
-				return "." + name + path, true
+			if !isPresent {
+				return step, true
+			}
+			if path, isLost = findLostMember(stored[name], value, memberType); isLost {
+				return step + path, true
 			}
 		}
 	case []any:
 		items, _ := again.([]any)
 		items = append(items, make([]any, max(len(stored)-len(items), 0))...)
+		_, itemType := describeMember(t, "")
 		for i, item := range stored {
-			if path, isLost = findLostMember(item, items[i]); isLost {
+			if path, isLost = findLostMember(item, items[i], itemType); isLost {
 				return "[]" + path, true
 			}
 		}
 	}
 	return "", false
+}
+
+// describeMember returns the step that leads to a member in a path, and the member's type. A type is nil if it is unknown.
+func describeMember(t reflect.Type, name string) (step string, memberType reflect.Type) {
+	if t != nil {
+		switch t = derefType(t); t.Kind() {
+		case reflect.Map, reflect.Slice, reflect.Array:
+			return "[]", t.Elem()
+		case reflect.Struct:
+			memberType = layoutOf(t).current.readerOf(name).typ
+		default:
+		}
+	}
+	return "." + name, memberType
 }
 
 // lookUpMember prefers the exact name, and otherwise ignores case, as encoding/json does.

@@ -45,7 +45,7 @@ func TestFindLostMember(t *testing.T) {
 		`{"z":1,"b":1}`:                       "b",
 		`{"Lines":[{"SKU":"a"},{"Qty":2}]}`:   "Lines[].Qty",
 		`{"First":[{"SKU":"a"},{"SKU":"b"}]}`: "First[].SKU",
-		`{"ByID":{"k":{"Qty":2}}}`:            "ByID.k.Qty",
+		`{"ByID":{"k":{"Qty":2}}}`:            "ByID[].Qty",
 	} {
 		var decoded order
 		require.NoError(t, json.Unmarshal([]byte(stored), &decoded), stored)
