@@ -76,7 +76,7 @@ func ExampleVersion() {
 	// Output: checking a book
 }
 
-// The new code has renamed a step, so a stored run would charge again.
+// The new code has renamed a step, so it cannot continue a stored run.
 func ExampleEngine_CheckReplay() {
 	ctx := context.Background()
 	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New

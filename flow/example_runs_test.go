@@ -138,7 +138,7 @@ func ExampleEngine_Queue() {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Logger: slog.Default()})
 	exampleCheck(err)
 
-	e, err := flow.New(store, flow.Options{Queue: "billing"})
+	e, err := flow.New(store, flow.Options{Strict: true, Queue: "billing"})
 	exampleCheck(err)
 	fmt.Println(e.Queue())
 	// Output: billing

@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -95,4 +96,37 @@ func ExampleMap() {
 	exampleCheck(err)
 	fmt.Println(run.Result(ctx))
 	// Output: [ONE TWO THREE] <nil>
+}
+
+// All waits share one deadline. No engine executes the run until the poll has closed, and yet only the timely vote counts.
+func ExampleSelectUntil() {
+	ctx := context.Background()
+	e, clock, done := exampleEngineWithClock() // a fake Config.Clock, so that the example does not wait
+	defer done()
+
+	poll := flow.Register(e, "poll", func(c *flow.Context, closesAt time.Time) (voters []string, _ error) {
+		for {
+			_, err := flow.SelectUntil(c, fmt.Sprint("vote ", len(voters)), closesAt, flow.OnSignal[string]("vote"))
+			if errors.Is(err, flow.ErrTimeout) {
+				return voters, nil
+			} else if err != nil {
+				return nil, err
+			}
+			voter, err := flow.WaitForSignal[string](c, "vote", 0)
+			if err != nil {
+				return nil, err
+			}
+			voters = append(voters, voter)
+		}
+	})
+
+	run, err := poll.Start(ctx, "poll-1", clock.Now().Add(time.Hour))
+	exampleCheck(err)
+	exampleCheck(e.Signal(ctx, "poll-1", "vote", "ada", ""))
+	clock.Advance(2 * time.Hour)
+	exampleCheck(e.Signal(ctx, "poll-1", "vote", "grace", ""))
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	fmt.Println(run.Result(ctx))
+	// Output: [ada] <nil>
 }

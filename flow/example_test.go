@@ -11,12 +11,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The function runs twice: until it has to wait, and again after the signal. The step runs once.
+// The function runs until it has to wait, and again from the top after the signal. The step runs once.
 func Example() {
 	ctx := context.Background()
 	store, done := exampleStore() // a real program calls mongostore.Connect
 	defer done()
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	exampleCheck(err)
 
 	order := flow.Register(e, "order", func(c *flow.Context, item string) (string, error) {
@@ -56,7 +56,7 @@ func ExampleRejectedSignal() {
 	ctx := context.Background()
 	store, done := exampleStore()
 	defer done()
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	exampleCheck(err)
 	survey := flow.Register(e, "survey", func(c *flow.Context, _ string) (int, error) {
 		return flow.WaitForSignal[int](c, "stars", time.Hour)

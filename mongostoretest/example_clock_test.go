@@ -75,7 +75,7 @@ func ExampleClock_RunFor_flow() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	if err != nil {
 		t.Fatal(err)
 	}

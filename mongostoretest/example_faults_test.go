@@ -71,7 +71,7 @@ func ExampleCrashAfterEachWrite() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		e, err := flow.New(store, flow.Options{})
+		e, err := flow.New(store, flow.Options{Strict: true})
 		if err != nil {
 			t.Fatal(err)
 		}
