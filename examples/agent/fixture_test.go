@@ -42,7 +42,7 @@ func newService(t *testing.T, call toolFunc) *service {
 }
 
 func (s *service) newEngine() *flow.Engine {
-	e, err := flow.New(s.store, flow.Options{Limits: limits()})
+	e, err := flow.New(s.store, flow.Options{Strict: true, Limits: limits()})
 	require.NoError(s.t, err)
 	return e
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -87,12 +86,7 @@ func (j *job) review() (approved bool, err error) {
 // await answers budget changes until source is ready. A zero deadline means none.
 func (j *job) await(source flow.Source, deadline time.Time) error {
 	for {
-		name := j.uniqueName(j.Stage)
-		var timeout time.Duration
-		if !deadline.IsZero() {
-			timeout = cmp.Or(deadline.Sub(flow.Now(j.c, name)), -1) // zero would wait forever
-		}
-		ready, err := flow.Select(j.c, name, timeout, flow.OnSignal[int]("budget"), source)
+		ready, err := j.selectSource(deadline, flow.OnSignal[int]("budget"), source)
 		if err != nil || ready == 1 {
 			return err
 		}
@@ -100,6 +94,17 @@ func (j *job) await(source flow.Source, deadline time.Time) error {
 			return err
 		}
 	}
+}
+
+func (j *job) selectSource(deadline time.Time, sources ...flow.Source) (int, error) {
+	name := j.uniqueName(j.Stage)
+	if deadline.IsZero() {
+		return flow.Select(j.c, name, 0, sources...)
+	}
+	if j.c.HasCall("now " + name) { // older code read the clock here, and a run must reach all its stored calls
+		flow.Now(j.c, name)
+	}
+	return flow.SelectUntil(j.c, name, deadline, sources...)
 }
 
 // announce puts a new stage into the run's state and its stream.

@@ -112,6 +112,9 @@ func testDeployRecipe(t *testing.T, r *recipe) {
 	mongostoretest.RequireStatus(t, db.engine.Store(), "rewritten", "RETRYING")
 	_, err = rewritten.Start(t.Context(), "old", input)
 	require.ErrorIs(t, err, mongostore.ErrExists, "the page says how to treat a request that is repeated across the deploy")
+
+	call("1", "start", "charged")
+	require.Equal(t, "charged is RETRYING\n", call("3", "ship", "charged"), "the careless release executes no step of an old run")
 }
 
 func testDebounceRecipe(t *testing.T, r *recipe) {

@@ -71,7 +71,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_debounce")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	check(err)
 	indexer, mailer := flow.Register(e, "index", index), flow.Register(e, "digest", digest)
 

@@ -56,7 +56,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_limits")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Limits: limits})
+	e, err := flow.New(store, flow.Options{Strict: true, Limits: limits})
 	check(err)
 	jobs := flow.Register(e, "translate", translate)
 

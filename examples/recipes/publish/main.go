@@ -68,7 +68,7 @@ func main() {
 
 	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	check(err)
 	order := flow.Register(e, "order", shop{bus}.order)
 

@@ -56,7 +56,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_sigterm")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{})
+	e, err := flow.New(store, flow.Options{Strict: true})
 	check(err)
 	order := flow.Register(e, "order", warehouse{enter: watchEnterKey()}.order)
 	_, err = order.Start(ctx, "order-1", "a book") // finds the run if it exists
