@@ -25,7 +25,7 @@ func TestFlowPage(t *testing.T) {
 	prints := blocks(text, "text")
 	require.Len(t, prints, 2, "what the program prints before and after the kill")
 	require.Contains(t, text, "README.md#example)", "the page must link to the commands that buildProgram runs")
-	module := buildProgram(t, server, blocks(text, "go"))
+	module := buildProgram(t, server, append(blocks(text, "go"), read(t, "tests/docs/testdata/subscription_test.go.txt")))
 	program := filepath.Join(module, "program")
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
