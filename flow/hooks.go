@@ -13,6 +13,7 @@ import (
 func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.Control]{OfStore: func(e *Engine) runquery.Control { return engineControl{e} }})
 	hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfStore: exposeInternals})
+	hook.Register(hook.Provider[Engine, Engine, hook.SavedRuns]{OfStore: func(e *Engine) hook.SavedRuns { return savedRuns{e} }})
 }
 
 // engineControl implements runquery.Control for the mongostore CLI and the monitor, so that Engine need not export these methods.

@@ -7,6 +7,7 @@
 //     [Clock.RunFor], [Clock.RunUntilIdle]
 //   - a crash at each commit or checkpoint of a handler or workflow: [CrashAfterEachWrite]
 //   - killed workers, races and lost replies: [TestEngine], [BadWeather]
+//   - a check that changed workflows can continue the runs of deployed code: [SaveRuns], [CheckRuns]
 //   - assertions that print the stored state on failure: [RequireStatus], [RequireEmitted], [RequireTimers],
 //     [RequireNothingPending]
 //

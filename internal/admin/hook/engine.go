@@ -24,3 +24,10 @@ type EngineInternals[Event any] struct {
 	// ReadVersions sends the poll for runs that wait for a slot or have an interruptible step.
 	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
 }
+
+// SavedRuns is the part of a flow.Engine that mongostoretest.SaveRuns and CheckRuns use. The methods are documented on their
+// implementations, in saved_runs.go of package flow.
+type SavedRuns interface {
+	ReadUnfinished(ctx context.Context) ([]any, error)
+	CheckSaved(ctx context.Context, text []byte) error
+}

@@ -1,0 +1,113 @@
+package mongostoretest
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin/hook"
+)
+
+// runsFileFormat must be raised only for a change that earlier releases would misread. They ignore added members.
+const runsFileFormat = 1
+
+type runsFile[Run any] struct {
+	Format int    `json:"format"`
+	Queue  string `json:"queue,omitempty"`
+	Runs   []Run  `json:"runs"`
+}
+
+// SaveRuns writes the unfinished runs of e's queue and their checkpoints to a new file, so that [CheckRuns] can check later code against
+// them. Call it with the code that you deploy, once the runs have reached the waits that you want to cover, and commit the file.
+//
+// SaveRuns never overwrites a file, because code that is checked against its own runs always passes. So call it only on request, for
+// example if a flag is set. After a deploy, save another file, and delete an older one once production has no runs of its release.
+//
+// The file is indented JSON, which later releases of this library can read. Values appear as Config.Codec has encoded them. SaveRuns
+// creates missing directories. It omits the run in which a schedule keeps its own state, but not the runs that the schedule has started.
+//
+// SaveRuns stops the test if e is nil, if no run is unfinished, or if the file exists or cannot be written.
+func SaveRuns(tb testing.TB, e *flow.Engine, path string) {
+	tb.Helper()
+	runs, err := savedRunsOf(tb, e).ReadUnfinished(context.Background())
+	if err == nil && len(runs) == 0 {
+		err = errors.New("the engine has no unfinished run; start a run, and advance it to a wait with Clock.RunFor")
+	}
+	if err == nil {
+		err = createJSONFile(path, runsFile[any]{runsFileFormat, e.Queue(), runs})
+	}
+	if errors.Is(err, fs.ErrExist) {
+		tb.Fatalf("mongostoretest: %s exists, and SaveRuns never overwrites the runs of earlier code; call SaveRuns only on request, "+
+			"and choose a new path or delete the file", path)
+	} else if err != nil {
+		tb.Fatalf("mongostoretest: cannot save runs to %s: %v", path, err)
+	}
+}
+
+func createJSONFile(path string, v any) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+	if err != nil {
+		return err
+	}
+	encoder := json.NewEncoder(file)
+	encoder.SetIndent("", "  ")
+	encoder.SetEscapeHTML(false)
+	if err = cmp.Or(encoder.Encode(v), file.Close()); err != nil {
+		_ = os.Remove(path) // a partial file would make the next attempt fail
+	}
+	return err
+}
+
+// CheckRuns checks that the workflows and actions that are registered in e can continue the runs in a file of [SaveRuns]. It checks each
+// run as [flow.Engine.CheckReplay] does, and reports every conflict as an error of the test. Give e the Options and the Config.Codec that
+// you deploy. CheckRuns executes no step and sends no command, so e's client needs no server.
+//
+// CheckRuns also fails the test if e is nil or has another queue than the saved runs, or if the file is missing or invalid.
+func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
+	tb.Helper()
+	const remedy = "restore the file from version control, or create it with SaveRuns and the deployed code"
+	engine := savedRunsOf(tb, e)
+	var file runsFile[json.RawMessage]
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(bytes.TrimPrefix(text, []byte("\uFEFF")), &file)
+	}
+	switch {
+	case file.Format > runsFileFormat: // before err, because a newer format may have members of other types
+		tb.Fatalf("mongostoretest: %s has format %d, but this release reads only format %d; upgrade mongostore",
+			path, file.Format, runsFileFormat)
+	case err != nil:
+		tb.Fatalf("mongostoretest: cannot read runs from %s: %v; %s", path, err, remedy)
+	case file.Format < 1 || len(file.Runs) == 0:
+		tb.Fatalf("mongostoretest: %s has no format number or no runs; %s", path, remedy)
+	case file.Queue != e.Queue():
+		tb.Fatalf("mongostoretest: %s has runs of the queue %q, which an engine of the queue %q would not continue; set Options.Queue",
+			path, file.Queue, e.Queue())
+	}
+	for i, run := range file.Runs {
+		if err := engine.CheckSaved(context.Background(), run); errors.Is(err, mongostore.ErrConflict) {
+			tb.Errorf("mongostoretest: the code cannot continue a run in %s: %v", path, err)
+		} else if err != nil {
+			tb.Errorf("mongostoretest: run %d in %s is damaged: %v; %s", i+1, path, err, remedy)
+		}
+	}
+}
+
+func savedRunsOf(tb testing.TB, e *flow.Engine) hook.SavedRuns {
+	tb.Helper()
+	if e == nil {
+		tb.Fatalf("mongostoretest: the engine is nil; pass the result of flow.New, with your workflows registered")
+	}
+	return hook.Lookup[flow.Engine, flow.Engine, hook.SavedRuns]().OfStore(e)
+}
