@@ -16,8 +16,8 @@ import (
 var fileNameComment = regexp.MustCompile(`^// (\w+\.go)\n`)
 
 // TestTestingPage follows the tutorial in docs/testing.md. It saves each Go block under the file name in its
-// first line, applies each diff to shop.go, and checks that `go test` fails with each text block. At the end,
-// the tests must pass.
+// first line, applies each diff to shop.go, runs each shell block, and checks that `go test` fails with each text block.
+// At the end, the tests must pass.
 func TestTestingPage(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
@@ -45,6 +45,8 @@ func TestTestingPage(t *testing.T) {
 			require.Equal(t, 1, strings.Count(shop, before), before)
 			shop = strings.Replace(shop, before, after, 1)
 			write("shop.go", shop)
+		case "sh":
+			goCommand(t, module, server, strings.Fields(strings.TrimPrefix(text, "go "))...)
 		case "text":
 			failures++
 			goCommand(t, module, server, strings.Fields(tidy)...)
