@@ -19,10 +19,10 @@ import (
 type dryRunner struct {
 	activation *activation
 	current    *dryRun     // nil unless this activation is itself a dry run
-	cancelPlan *cancelPlan // nil unless the run was cancelled before the activation began
+	cancelPlan *cancelPlan // set by the check of Options.Strict, or else if the run was cancelled before the activation began
 
-	strictBug     error // why the check of Options.Strict blocks the run, or nil
-	needsNoSearch bool  // that check has ruled out a stored call beyond a call without a checkpoint, or has blocked the run
+	isStrictCheck bool  // this activation is the dry run that Options.Strict makes before a replay
+	strictBug     error // why that check blocks the run, or nil
 
 	hasMetAction    bool // one of the dry runs has called Action.Do
 	hasMetExtraCall bool // the cancelPlan has classified a call as an extra call; guarded by activation.stateMu
@@ -30,9 +30,6 @@ type dryRunner struct {
 
 // isActive reports whether this activation is a dry run.
 func (dr *dryRunner) isActive() bool { return dr.current != nil }
-
-// isStrictCheck reports whether this activation is the dry run that Options.Strict makes before a replay.
-func (dr *dryRunner) isStrictCheck() bool { return dr.isActive() && dr.current.precedesReplay }
 
 // dryRunOptions configures how a dry run skips calls. A skipped call has no checkpoint, and returns an invented outcome instead.
 type dryRunOptions struct {
@@ -69,6 +66,7 @@ type dryRun struct {
 	activationFailure error
 	endedInFailure    bool
 	unreachedCount    int
+	childWaitCounts   map[string]int
 }
 
 // branchPathsByCall holds the branch of each call, by checkpoint name.
@@ -90,7 +88,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d := a.newActivation(a.ctx)
 	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
 	d.position.restore(a.calls.byName)
-	d.values = a.values
+	d.values, d.dryRuns.isStrictCheck = a.values, opts.precedesReplay
 	d.dryRuns.current, d.clean.beganClean = &dryRun{dryRunOptions: opts}, opts.beginsClean
 	ended := make(chan outcome, 1)
 	go func() { ended <- d.execute() }()
@@ -114,6 +112,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	result := *d.dryRuns.current
 	*d.dryRuns.current = dryRun{} // after a timeout or an abort the workflow may still be running, and must not change the maps in result
 	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
+	result.childWaitCounts = maps.Clone(d.children.waitCounts)
 	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
 	for _, s := range result.stepsByName {
 		dr.hasMetAction = dr.hasMetAction || s.role == runformat.ActionRole
@@ -200,7 +199,7 @@ func (dr *dryRunner) noteSelectSources(w waitCall) {
 func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {
-		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && !dr.needsNoSearch && a.position.unreachedCount() > 0 {
+		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && dr.cancelPlan == nil && a.position.unreachedCount() > 0 {
 			c.restartActivation()
 		}
 		return cp

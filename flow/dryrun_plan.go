@@ -44,7 +44,7 @@ const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAn
 
 // planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
 func (dr *dryRunner) planIfCancelled() {
-	if a := dr.activation; a.initial.Cancel && !dr.needsNoSearch && !a.initial.IsUndoing() && a.position.unreachedCount() > 0 {
+	if a := dr.activation; a.initial.Cancel && dr.cancelPlan == nil && !a.initial.IsUndoing() && a.position.unreachedCount() > 0 {
 		dr.cancelPlan = dr.planCancellation()
 	}
 }
@@ -197,7 +197,7 @@ func allKeysMatch[V any](m map[string]V, isTrue func(string) bool) bool {
 // answer needs a new dry run, precedesCheckpoint ends this activation, and the next activation makes that dry run.
 func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool) {
 	a := dr.activation
-	if dr.needsNoSearch || a.position.unreachedCount() == 0 {
+	if a.position.unreachedCount() == 0 {
 		return false
 	}
 	var isKnown bool

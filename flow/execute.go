@@ -25,7 +25,7 @@ func (a *activation) execute() outcome {
 		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })
 		return root.newOutcome(result, err)
 	})
-	if !o.returned || !a.history.HasActions() || a.dryRuns.isStrictCheck() {
+	if !o.returned || !a.history.HasActions() || a.dryRuns.isStrictCheck {
 		return o
 	}
 	return a.runRootBranch(func(root *Context) outcome { return root.resolveOpenActions(o) })

@@ -34,6 +34,8 @@ import (
 //   - A cancelled run stays cancelled. A branch that has not received ErrCancelled may first execute its next step, and any steps that
 //     precede a checkpoint in except.
 //   - In a later rewind, a checkpoint that except has kept counts as earlier than the checkpoints of the repeated steps.
+//   - Checkpoints are dropped in the order in which they were stored. If a deploy has since moved an older one behind from, name it in
+//     except, or Options.Strict blocks the run.
 //   - A DONE run that had continued as new no longer has its first input. If it is rewound, and an unread signal of SignalWithStart later
 //     makes it start over, it uses its latest input.
 //

@@ -11,15 +11,14 @@ import (
 // An exception of Rewind is a stored call that follows a call without a checkpoint, so Options.Strict cannot require a replay to reach it.
 // Once a replay has reached it, it is an ordinary stored call again. Otherwise a later deploy could rename and repeat it.
 
-// exceptionsAfterRewind includes those of earlier rewinds, because their checkpoints count as older than the steps that were repeated.
+// exceptionsAfterRewind includes those of earlier rewinds, because their checkpoints count as older than the steps that were repeated. It
+// also includes one that this rewind drops, because ResolveStep may store it again behind a call without a checkpoint.
 func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions {
-	earlier := slices.DeleteFunc(slices.Clone(w.run.CurrentExceptions().All), func(name string) bool {
-		return w.kept.Get(w.run.currentCall(name)) == nil && w.kept.Get(name) == nil
-	})
-	all := slices.Compact(slices.Sorted(slices.Values(append(earlier, w.args.Except...))))
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(w.run.CurrentExceptions().All, w.args.Except))))
 	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}
 }
 
+// applyReachedExceptionsLocked ends the exemption of the exceptions that this replay has reached.
 func (a *activation) applyReachedExceptionsLocked(r *run) {
 	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {
 		exceptions.Unreached = slices.DeleteFunc(slices.Clone(exceptions.Unreached), func(name string) bool {

@@ -41,7 +41,10 @@ func Select(c *Context, name string, timeout time.Duration, sources ...Source) (
 // SelectUntil is like Select, but waits until t, so that several calls can share one deadline. It ignores a signal that was sent at or
 // after t, by the sender's Config.Clock, and a child that finished at or after t. That holds even if the run reaches the call after t.
 //
-// t must be before the year 10000, and is fixed when the call is first reached. The only errors are ErrTimeout and ErrCancelled.
+// Signals with one name are read in the order in which they were stored, so a late one also hides those that were stored after it.
+//
+// t must be before the year 10000, and is fixed when the call is first reached. The zero time is in the past, like any other early time.
+// The only errors are ErrTimeout and ErrCancelled.
 func SelectUntil(c *Context, name string, t time.Time, sources ...Source) (int, error) {
 	c.beginCall()
 	defer c.endCall()

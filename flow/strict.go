@@ -39,10 +39,10 @@ func (c *Context) HasCall(name string) bool {
 	return slices.ContainsFunc(names, a.isStoredCall)
 }
 
-// isStoredCall counts a wait that is no longer pending, because blocking a run clears that flag.
+// isStoredCall counts the signals of an unfinished Select as waits. It ignores Pending, which a replay clears if it ends before the wait.
 func (a *activation) isStoredCall(name string) bool {
 	call, hasState := a.initial.Calls[name]
-	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && call.Select == ""
+	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && a.history.Get(call.Select) == nil
 }
 
 // storedCalls returns the names of the run's stored calls. A name may occur twice.
@@ -51,19 +51,39 @@ func (a *activation) storedCalls() []string {
 	return slices.AppendSeq(names, maps.Keys(a.history.All()))
 }
 
-// missedCalls returns those of the calls that the dry run d had to reach, and has missed.
+// applyAwaitedChildrenLocked stores the calls of Child.Wait at which a strict run waits. Their results do not show that the function has
+// reached them, so a deploy could otherwise put a return before one, and refund an order that the child has shipped.
+func (a *activation) applyAwaitedChildrenLocked(r *run) {
+	if !a.opts.Strict || len(a.children.waitCounts) == 0 {
+		return
+	}
+	r.AwaitedChildren = maps.Clone(r.AwaitedChildren)
+	for id := range a.children.waitCounts {
+		if delete(r.AwaitedChildren, id); a.children.awaitedResults[runformat.ChildCall(id, r.ResumedChildren[id])].waiters > 0 {
+			r.AwaitedChildren = withKey(r.AwaitedChildren, id, r.Generation)
+		}
+	}
+}
+
+// missedCalls returns the calls, and the stored calls of Child.Wait, that the dry run d had to reach and has missed.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	waits, isExcepted := d.waits(), map[string]bool{}
 	for _, name := range a.initial.CurrentExceptions().Unreached {
 		isExcepted[a.initial.currentCall(name)] = true
 	}
-	return slices.DeleteFunc(calls, func(name string) bool {
+	calls = slices.DeleteFunc(calls, func(name string) bool {
 		if d.reached.has(name) || waits[name] {
 			return true
 		}
 		call := a.initial.currentCall(name)
 		return isExcepted[call] || isChildResult(name) && waits[call] // a child's result may be stored before its start
 	})
+	for id, generation := range a.initial.AwaitedChildren {
+		if generation == a.initial.Generation && d.childWaitCounts[id] == 0 {
+			calls = append(calls, runformat.ChildCall(id, 0))
+		}
+	}
+	return calls
 }
 
 // checkIfStrict makes the dry run of Options.Strict, and records whether it blocks the run. A check during the real replay would come too
@@ -74,18 +94,22 @@ func (a *activation) checkIfStrict() error {
 		return nil
 	}
 	calls := a.storedCalls()
-	if dr.needsNoSearch = len(r.CurrentExceptions().Unreached) == 0; len(calls) == 0 {
+	if len(calls) == 0 {
 		return nil
 	}
 	d := dr.runDry(dryRunOptions{precedesReplay: true, abort: a.ctx.Done()})
 	if dr.strictBug = d.activationFailure; dr.strictBug == nil {
 		dr.strictBug = a.missedCallsBug(a.missedCalls(d, calls), d.stoppedAt)
 	}
+	if dr.strictBug != nil || len(r.CurrentExceptions().Unreached) == 0 {
+		// A cancellation needs no guess, but waits for the stored calls if the real replay ranges over a Go map in another order.
+		dr.cancelPlan = &cancelPlan{callsToReach: d.reached}
+	}
 	if dr.strictBug == nil {
 		return nil
 	}
-	dr.needsNoSearch = true
-	_, err := a.view.refresh() // if the run was deleted or replaced during the read of its checkpoints, the verdict may be false
+	a.locked(func() { a.calls.revertLocked(r.Calls) }) // keep the signals of a Select, which only its replay would store again
+	_, err := a.view.refresh()                         // if the run was deleted or replaced during the read of its checkpoints, the verdict may be false
 	return err
 }
 
@@ -104,9 +128,13 @@ func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
 	if len(stoppedAt) > 0 {
 		found = "stops at " + quoteNames(stoppedAt)
 	}
+	keep := fmt.Sprintf("make it instead of the new call whenever c.HasCall(%q) is true", oldest)
+	if a.initial.Calls[oldest].Select != "" { // HasCall forgets the signals of a Select that has finished
+		keep = "let older runs keep it with flow.Version"
+	}
 	return &bugError{message: fmt.Sprintf("workflow %q does not reach the stored call %q\n"+
-		"If that call was renamed or removed, restore it, or make it whenever c.HasCall(%[2]q) is true. "+
+		"If that call was renamed or removed, restore it, or %s. "+
 		"If a call or a return was added before it, let older runs skip that with flow.Version. "+
 		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.\n"+
-		"The replay %s, and misses %s.", a.initial.DefinitionID, oldest, found, quoteNames(missed))}
+		"The replay %s, and misses %s.", a.initial.DefinitionID, oldest, keep, found, quoteNames(missed))}
 }

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -37,7 +38,9 @@ func decodeInput[In any](c *Context, input payload) In {
 // decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, because a webhook sends more than its reader wants.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
-	if cp.Resolved {
+	if undo := runformat.UndoKind.Call(runformat.ParseCall(cp.Name).Name); cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
+		subject = fmt.Sprintf("undo the action by hand, and resolve %q: its resolved result", undo)
+	} else if cp.Resolved {
 		subject = fmt.Sprintf("rewind the run to %q, and resolve it again: its resolved result", cp.Name)
 	}
 	v, err := decodeAs[T](a.Engine, cp.Data)
@@ -105,7 +108,7 @@ func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, rem
 		"If newer code has added it, the run continues on an engine with that code.%s", subject, path, reflect.TypeFor[T](), remedy)
 }
 
-// toComparableJSON returns a stored value and the encoding of its decoded form. Both are nil if the value has no members to compare.
+// toComparableJSON returns a stored value and the encoding of its decoded form. after is nil if the value has no members to compare.
 func (a *activation) toComparableJSON(stored payload, decoded any) (before, after []byte, err error) {
 	if strings.Contains(stored.JSON, "{") {
 		after, err = json.Marshal(decoded)
@@ -114,7 +117,7 @@ func (a *activation) toComparableJSON(stored payload, decoded any) (before, afte
 	if stored.JSON != "" {
 		return nil, nil, nil
 	}
-	if before = a.toGenericJSON(stored); before != nil {
+	if before = a.toGenericJSON(stored); bytes.ContainsRune(before, '{') {
 		stored, err = a.encode(a.initial.ID, "value", decoded, math.MaxInt)
 		after = a.toGenericJSON(stored)
 	}

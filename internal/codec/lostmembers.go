@@ -85,11 +85,17 @@ func lookUpMember(members map[string]any, name string) (any, bool) {
 	return nil, false
 }
 
-// isEmpty reports whether the option omitempty would omit the value, or it is a zero time.Time.
+// isEmpty reports whether omitempty would omit the value, or it is a zero time.Time or struct. A member {} may be an element of a set, so
+// the object that has it is not empty.
 func isEmpty(value any) bool {
 	switch value := value.(type) {
 	case map[string]any:
-		return len(value) == 0
+		for _, member := range value {
+			if object, isObject := member.(map[string]any); isObject && len(object) == 0 || !isEmpty(member) {
+				return false
+			}
+		}
+		return true
 	case []any:
 		return len(value) == 0
 	case json.Number:

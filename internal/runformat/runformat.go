@@ -118,6 +118,8 @@ type GenerationState struct {
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
 	Undoing           Undoing              `json:"undoing,omitzero"`
 	FailedIn          bson.ObjectID        `json:"failed_in,omitzero"` // a generation whose function has failed
+
+	AwaitedChildren map[string]bson.ObjectID `json:"awaited_children,omitempty"` // by run ID, the generation that is in its Child.Wait
 }
 
 // Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,

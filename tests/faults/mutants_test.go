@@ -39,10 +39,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
 	{"flow: a checkpoint that does not decode is returned as an error", "tests/flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
 	{"flow: strict: a missed call does not block the run", "tests/flow", "TestStrictRunIsNotChargedTwiceAfterARename"},
-	{
-		"flow: strict: a wait of a blocked run is no stored call",
-		"tests/flow", "TestStrictRunIsBlockedExactlyIfADeployHidesAStoredCall/step_before_the_wait",
-	},
+	{"flow: strict: a wait that is not pending is no stored call", "tests/flow", "TestStrictReportsAWaitThatWasRemovedBeforeItWasEnabled"},
 	{"flow: strict: an input may lose a member", "tests/flow", "TestStrictRunWithAnUnknownMemberDoesNotBegin"},
 	{"flow: strict: an undo gets an input that has lost a member", "tests/flow", "TestStrictUndoWaitsForItsWholeInput"},
 	{"flow: strict: a signal overtakes an earlier Cancel", "tests/flow", "TestStrictOutcomeDependsOnlyOnTheOrderOfArrival/cancel_signal"},

@@ -156,7 +156,7 @@ func TestStrictRunIsBlockedExactlyIfADeployHidesAStoredCall(t *testing.T) {
 		require.Equal(t, tc.missed != "", errors.Is(s.e.CheckReplay(s.ctx(), "r"), mongostore.ErrConflict))
 		s.signal("shipped")
 		if tc.missed != "" {
-			s.advance(time.Minute) // the second check follows a block, which has cleared the pending flag of the wait
+			s.advance(time.Minute) // the second check must find what the first has found
 			s.requireBlocked(missesCall(tc.missed), effects...)
 			require.Equal(t, checkpoints, s.checkpoints(s.e, "r"))
 			require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), tc.missed)
@@ -235,19 +235,76 @@ func TestStrictCancellationAppliesAtEachBranchWithoutAGuess(t *testing.T) {
 	})
 }
 
-func TestStrictRunIsNotWokenForARenamedSignal(t *testing.T) {
-	selects := func(names ...string) call {
-		return func(c *flow.Context) error {
-			var sources []flow.Source
-			for _, name := range names {
-				sources = append(sources, flow.OnSignal[int](name))
-			}
-			_, err := flow.Select(c, "s", 0, sources...)
-			return err
+func selectsSignals(names ...string) call {
+	return func(c *flow.Context) error {
+		var sources []flow.Source
+		for _, name := range names {
+			sources = append(sources, flow.OnSignal[int](name))
 		}
+		_, err := flow.Select(c, "s", time.Hour, sources...)
+		return err
 	}
+}
+
+func TestStrictRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(s.charge("a"), selectsSignals("shipped"))
+
+		s.deploy(s.charge("a"), selectsSignals("sent"))
+		s.signal("shipped")
+		s.advance(2 * time.Hour)
+		s.requireBlocked(missesCall("select s: signal shipped"), "charge a")
+
+		s.deploy(s.charge("a"), selectsSignals("sent", "shipped"))
+		s.advance(time.Minute)
+		s.requireOutcome("DONE", "charge a")
+	})
+}
+
+func TestStrictRunIsBlockedByAReturnBeforeItsWaitForAChild(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		deploy := func(added ...call) {
+			e := s.newEngine()
+			s.deployOn(e, s.charge("a"), awaitsChild(registerProcedure(e, "ship", awaitParcel), "c", added...), waitFor("end"))
+		}
+		deploy()
+		start(s.fixture, s.w, "r", 0)
+		s.drain(s.e)
+
+		deploy(rejectOrder)
+		require.NoError(t, s.e.Signal(s.ctx(), "c", "shipped", 0, ""))
+		s.drain(s.e)
+		s.advance(time.Minute)
+		s.requireBlocked(missesCall("child c"), "charge a")
+
+		deploy()
+		s.advance(time.Minute)
+		s.requireOutcome("WAITING", "charge a")
+		require.NotContains(t, snapshotFields(s.fixture, s.e, "r"), "awaited_children")
+	})
+}
+
+func TestCancelledStrictRunReachesItsPaymentInAnotherOrderThanTheCheck(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		item := func(name string) call { return s.orRefund(s.request("pay "+name), sleepFor(name, time.Hour)) }
+		s.begin(item("a"), item("b"))
+
+		var executions atomic.Int64
+		s.deploy(func(c *flow.Context) error { // as if it ranged over a Go map
+			if executions.Add(1)%2 == 0 {
+				return inOrder(s.request("pay b"), item("a"))(c)
+			}
+			return inOrder(item("a"), s.request("pay b"))(c)
+		})
+		s.cancel()
+
+		s.requireOutcome("CANCELLED", "pay a", "pay b", "refund")
+	})
+}
+
+func TestStrictRunIsNotWokenForARenamedSignal(t *testing.T) {
 	strictCases(t, map[string][2]call{
-		"renamed": {waitFor("old"), waitFor("new")}, "added to a Select": {selects("old"), selects("old", "new")},
+		"renamed": {waitFor("old"), waitFor("new")}, "added to a Select": {selectsSignals("old"), selectsSignals("old", "new")},
 	}, func(t *testing.T, s *rewindSaga, code [2]call) {
 		s.begin(code[0])
 

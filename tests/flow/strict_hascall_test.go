@@ -40,7 +40,7 @@ func TestHasCallKnowsEachKindOfStoredCall(t *testing.T) {
 		stored := []string{
 			"step a", "step b", "action b", "start c", "child c", "sleep d", "now e", "map items", "signal f#1", "step failing", "select s",
 		}
-		others := []string{"step d", "sleep a", "signal f#2", "start a", "select s: signal g", "step later"}
+		others := []string{"step d", "sleep a", "signal f#2", "start a", "step later"}
 		var found []string
 		look := func(c *flow.Context) error {
 			found = nil
@@ -51,11 +51,10 @@ func TestHasCallKnowsEachKindOfStoredCall(t *testing.T) {
 			}
 			return nil
 		}
-		selects := func(c *flow.Context) error { _, err := flow.Select(c, "s", 0, flow.OnSignal[int]("g")); return err }
 		s.loseReplies("failing")
 		e := s.newEngine()
 		finished := stepsCode("a", "charge b", "child c", "sleep d", "now e")(s, e)
-		s.beginOn(e, look, finished, inParallel(sleepsInMap(1), waitFor("f"), s.request("failing"), selects), s.step("later"))
+		s.beginOn(e, look, finished, inParallel(sleepsInMap(1), waitFor("f"), s.request("failing"), selectsSignals("g")), s.step("later"))
 
 		s.advance(time.Minute)
 

@@ -49,11 +49,7 @@ func TestStrictOutcomeDependsOnlyOnTheOrderOfArrival(t *testing.T) {
 }
 
 func TestSignalAfterCancelWinsOnlyWithoutStrict(t *testing.T) {
-	selects := func(c *flow.Context) error {
-		_, err := flow.Select(c, "s", 0, flow.OnSignal[int]("shipped"))
-		return err
-	}
-	waits := map[string]call{"WaitForSignal": awaitParcel, "Answer": answersOnce("shipped"), "Select": inOrder(selects, awaitParcel)}
+	waits := map[string]call{"WaitForSignal": awaitParcel, "Answer": answersOnce("shipped"), "Select": selectsSignals("shipped")}
 	strictCases(t, waits, func(t *testing.T, s *rewindSaga, wait call) {
 		for id, isStrict := range map[string]bool{"CANCELLED": true, "DONE": false} {
 			s.opts.Strict = isStrict

@@ -33,7 +33,7 @@ var flowEdits = []Edit{
 		New: "if true {",
 	},
 	{
-		Rule: "flow: strict: a wait of a blocked run is no stored call", File: "flow/strict.go",
+		Rule: "flow: strict: a wait that is not pending is no stored call", File: "flow/strict.go",
 		Old: "hasState && isWaitName(name)",
 		New: "hasState && call.Pending && isWaitName(name)",
 	},
@@ -186,7 +186,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a late signal wins", File: "flow/signal_receive.go",
-		Old: "if isLate(s.At) {",
-		New: "if false {",
+		Old: "if isLate(s.At) ||",
+		New: "if false ||",
 	},
 }
