@@ -63,6 +63,9 @@ func TestMain(m *testing.M) {
 		if os.Getenv(envRequestsWorker) != "" {
 			log.Fatal("requests worker: ", runRequestsWorker(uri))
 		}
+		if code := os.Getenv(envDeployVersion); code != "" {
+			log.Fatal("deploy worker: ", runDeployWorker(uri, code))
+		}
 		log.Fatal("flow worker: ", runFlowWorker(uri))
 	}
 	mongotest.Main(m)
