@@ -20,6 +20,8 @@ const (
 	workingTree = "current"
 
 	peerPackage, flowPeerPackage, limitsPeerPackage = "tests/compat/peer", "tests/compat/flowpeer", "tests/compat/limitspeer"
+
+	strictPeerPackage = "tests/compat/strictpeer"
 )
 
 // builds holds the sources and programs that the tests share. Go's build cache is keyed by directory, so each further copy of a
@@ -76,7 +78,8 @@ func (b *builds) source(t *testing.T, commit string) string {
 		if err := os.Mkdir(dir, 0o755); err != nil {
 			return err
 		}
-		return release.Source(t.Context(), commit, dir, peerPackage, flowPeerPackage, limitsPeerPackage, "tests/compat/workflows")
+		return release.Source(t.Context(), commit, dir,
+			peerPackage, flowPeerPackage, limitsPeerPackage, strictPeerPackage, "tests/compat/workflows")
 	})
 	if errors.Is(err, release.ErrNoHistory) {
 		t.Skipf("commit %s cannot be built: %v", commit, err)
