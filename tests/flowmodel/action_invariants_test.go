@@ -16,6 +16,8 @@ func (r *sagaRecord) checkBlockedRun(run mongostore.Summary) {
 		mayHaveOpenAction = mayHaveOpenAction || !e.isKept && !e.do.isRejected
 	}
 	switch {
+	case strings.Contains(run.Outcome, missedCallMessage):
+		r.reportIf(true, "Strict has blocked unchanged code")
 	case strings.Contains(run.Outcome, "succeeded without reaching"):
 		r.blockedBy = "blocked at success"
 	case strings.Contains(run.Outcome, "ContinueAsNew would forget"):

@@ -45,7 +45,7 @@ func (s *actionScenario) newSagaProcess() *sagaProcess {
 	})
 	p.engine, err = flow.New(store, flow.Options{
 		Workers: 16, LeaseFor: leaseFor, Retention: 1000 * time.Hour, StopTimeout: time.Millisecond, StuckAfter: -1, Interceptor: p.intercept,
-		Step: flow.StepOptions{Backoff: func(int) time.Duration { return retryDelay }},
+		Step: flow.StepOptions{Backoff: func(int) time.Duration { return retryDelay }}, Strict: s.isStrict,
 	})
 	s.requireNoError(err)
 	p.workflow, p.actions = flow.Register(p.engine, "saga", p.interpret), map[string]*flow.Action[actionRequest, int]{}

@@ -107,6 +107,7 @@ func (s *deletionScenario) startFamily(id string, in family) {
 func (s *deletionScenario) checkAndDeleteFinishedRuns() {
 	for run, err := range s.operator.Store().All(s.ctx, mongostore.ListOptions{}) {
 		if s.requireNoError(err); isUnfinished(run) {
+			require.NotContains(s.t, run.Outcome, missedCallMessage, run.ID)
 			continue
 		}
 		require.Equal(s.t, "DONE", run.Status, "%s: %s", run.ID, run.Outcome)

@@ -23,6 +23,7 @@ func (s *scenario) checkListedRun(run mongostore.Summary) {
 		j.reportIf(r.terminated.position > 0 && run.Status != "FAILED", "a terminated run is %s: %s", run.Status, name)
 		j.reportIf(r.cancelled.position == 0 && run.Status == "CANCELLED", "a run is CANCELLED without Cancel: %s", name)
 		j.reportIf(strings.Contains(run.Outcome, errDryRun.Error()), "the outcome of a dry run was stored: %s", name)
+		j.reportIf(s.isStrict && run.ActivePath == blocked, "unchanged code has blocked %s: %s", name, run.Outcome)
 		needsDescription = r.terminated.position == 0 && r.checkedVersion != run.Version
 		r.wasListed, r.checkedVersion = true, run.Version
 	})

@@ -36,6 +36,7 @@ type scenario struct {
 	journal *journal
 
 	hasRepeatableSteps bool           // see mayRepeat
+	isStrict           bool           // see useStrict
 	register           func(*process) // adds the workflows of another model to a new engine; may be nil
 
 	operator  *flow.Engine // never executes runs
@@ -114,7 +115,7 @@ func (s *scenario) newOperator(client *mongo.Client, db string) *flow.Engine {
 	store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: s.clock, OpTimeout: mongotest.Timeout})
 	s.requireNoError(err)
 	s.t.Cleanup(func() { s.requireNoError(store.Close(context.Background())) })
-	e, err := flow.New(store, flow.Options{Limits: s.program.limits})
+	e, err := flow.New(store, flow.Options{Limits: s.program.limits, Strict: s.isStrict})
 	s.requireNoError(err)
 	return e
 }
