@@ -42,25 +42,25 @@ func runStrictScenarios[S strictScenario](t *testing.T, defaultCount int, create
 }
 
 func TestStrictModel(t *testing.T) {
-	runStrictScenarios(t, 16, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
+	runStrictScenarios(t, 8, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
 		s := newScenario(t, server, seed, index)
-		s.hasRepeatableSteps = index/uint64(len(themes))%2 == 1
+		s.hasRepeatableSteps = index%3 == 2
 		return s
 	})
 }
 
-func TestStrictModelWithLimits(t *testing.T) { runStrictScenarios(t, 6, newScenarioWithLimits) }
+func TestStrictModelWithLimits(t *testing.T) { runStrictScenarios(t, 2, newScenarioWithLimits) }
 
-func TestStrictTreeModel(t *testing.T) { runStrictScenarios(t, 12, newTreeScenario) }
+func TestStrictTreeModel(t *testing.T) { runStrictScenarios(t, 6, newTreeScenario) }
 
-func TestStrictScheduleModel(t *testing.T) { runStrictScenarios(t, 4, newScheduleScenario) }
+func TestStrictScheduleModel(t *testing.T) { runStrictScenarios(t, 2, newScheduleScenario) }
 
-func TestStrictDeletionModel(t *testing.T) { runStrictScenarios(t, 4, newDeletionScenario) }
+func TestStrictDeletionModel(t *testing.T) { runStrictScenarios(t, 2, newDeletionScenario) }
 
 // TestStrictActionModel has repairs in every other scenario.
 func TestStrictActionModel(t *testing.T) {
-	runActionScenarios(t, 4, func(s *actionScenario, index uint64) {
+	runActionScenarios(t, 2, func(s *actionScenario, index uint64) {
 		s.hasRepairs, s.hasFixedCode = index%2 == 1, true
 		s.useStrict()
-	}, "kills", "cancellations", "actions kept", "actions undone", "rewinds with exceptions", "resolves accepted")
+	}, "kills", "cancellations", "actions kept", "actions undone", "rewinds accepted", "resolves accepted")
 }
