@@ -109,7 +109,8 @@ func (a *activation) checkIfStrict() error {
 		return nil
 	}
 	a.locked(func() { a.calls.revertLocked(r.Calls) }) // keep the signals of a Select, which only its replay would store again
-	_, err := a.view.refresh()                         // if the run was deleted or replaced during the read of its checkpoints, the verdict may be false
+	// If the run was deleted or replaced during the read of its checkpoints, the verdict may be false.
+	_, err := a.view.refresh()
 	return err
 }
 

@@ -35,7 +35,7 @@ func decodeInput[In any](c *Context, input payload) In {
 	return in
 }
 
-// decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, because a webhook sends more than its reader wants.
+// decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, as a webhook sends more than its reader wants.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
 	if undo := runformat.UndoKind.Call(runformat.ParseCall(cp.Name).Name); cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
@@ -71,7 +71,8 @@ func (a *activation) checkOpenActions() error {
 		return nil
 	}
 	for _, action := range a.actions() {
-		if def := a.actionsByName[action.Action]; def != nil && (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) {
+		def := a.actionsByName[action.Action]
+		if def != nil && (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) {
 			record := a.history.Get(runformat.ActionKind.Call(action.Step))
 			if err := def.checkValues(a, record, a.history.Get(a.initial.currentCall(record.Name))); err != nil {
 				return err
