@@ -307,7 +307,11 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 func decodeOrBlockRun[T any](c *Context, subject string, p payload) T {
 	v, err := decodeAs[T](c.activation.Engine, p)
 	if err != nil {
-		c.stopIf(bugf("%s %v", subject, err))
+		c.stopIf(decodeBug(subject, err))
 	}
 	return v
+}
+
+func decodeBug(subject string, cause error) error {
+	return bugf("%s %v\nIf a deploy has changed the type of a field, give the field a type that decodes both forms.", subject, cause)
 }

@@ -66,7 +66,7 @@ type dryRun struct {
 	activationFailure error
 	endedInFailure    bool
 	unreachedCount    int
-	childWaitCounts   map[string]int
+	childWaitCount    int // the number of children whose Wait the function has reached
 }
 
 // branchPathsByCall holds the branch of each call, by checkpoint name.
@@ -112,7 +112,7 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	result := *d.dryRuns.current
 	*d.dryRuns.current = dryRun{} // after a timeout or an abort the workflow may still be running, and must not change the maps in result
 	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
-	result.childWaitCounts = maps.Clone(d.children.waitCounts)
+	result.childWaitCount = len(d.children.waitCounts)
 	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
 	for _, s := range result.stepsByName {
 		dr.hasMetAction = dr.hasMetAction || s.role == runformat.ActionRole

@@ -19,7 +19,7 @@ func (a *activation) applyProgressLocked(r *run) {
 	a.tickets.applyLocked(r)
 	a.maps.applyLocked(r)
 	a.children.applyLocked(r)
-	a.applyAwaitedChildrenLocked(r)
+	a.applyChildWaitsLocked(r)
 	a.calls.applyLocked(r, a.initial)
 	a.position.markAddedCallsLocked(r.Calls)
 	a.position.markReachedCallsLocked(r.Calls)

@@ -56,6 +56,7 @@ func SelectUntil(c *Context, name string, t time.Time, sources ...Source) (int, 
 
 func (c *Context) selectSource(name string, w waitCall, sources []Source) (int, error) {
 	w.sources = c.validateSources(sources)
+	c.blockIfSourceIsLost(w)
 	c.activation.dryRuns.noteSelectSources(w)
 	cp := c.replayOrWait(w)
 	if err := c.deliverCheckpointError(cp, name); err != nil {

@@ -18,8 +18,10 @@ import (
 // name is as in Checkpoint.Name, such as "step pay", "sleep month", "signal shipped#1" or "start " and a child's ID. "step pay" and
 // "action pay" mean the same. Any other kind of name blocks the run.
 //
-// Use the result only to decide whether to make that call, or the call that replaces it. The result changes once the run makes the call,
-// so a replay could not repeat any other decision. HasCall stores nothing, and also works without Options.Strict.
+// Use the result only to choose between code that begins with that call, and code that never makes it. The result changes once the run
+// makes the call, so a replay could not repeat any other decision.
+//
+// HasCall stores nothing, and also works without Options.Strict.
 func (c *Context) HasCall(name string) bool {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
@@ -39,10 +41,10 @@ func (c *Context) HasCall(name string) bool {
 	return slices.ContainsFunc(names, a.isStoredCall)
 }
 
-// isStoredCall counts the signals of an unfinished Select as waits. It ignores Pending, which a replay clears if it ends before the wait.
+// isStoredCall ignores Pending, which a replay clears if it ends before the wait.
 func (a *activation) isStoredCall(name string) bool {
 	call, hasState := a.initial.Calls[name]
-	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && a.history.Get(call.Select) == nil
+	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && call.Select == ""
 }
 
 // storedCalls returns the names of the run's stored calls. A name may occur twice.
@@ -51,21 +53,7 @@ func (a *activation) storedCalls() []string {
 	return slices.AppendSeq(names, maps.Keys(a.history.All()))
 }
 
-// applyAwaitedChildrenLocked stores the calls of Child.Wait at which a strict run waits. Their results do not show that the function has
-// reached them, so a deploy could otherwise put a return before one, and refund an order that the child has shipped.
-func (a *activation) applyAwaitedChildrenLocked(r *run) {
-	if !a.opts.Strict || len(a.children.waitCounts) == 0 {
-		return
-	}
-	r.AwaitedChildren = maps.Clone(r.AwaitedChildren)
-	for id := range a.children.waitCounts {
-		if delete(r.AwaitedChildren, id); a.children.awaitedResults[runformat.ChildCall(id, r.ResumedChildren[id])].waiters > 0 {
-			r.AwaitedChildren = withKey(r.AwaitedChildren, id, r.Generation)
-		}
-	}
-}
-
-// missedCalls returns the calls, and the stored calls of Child.Wait, that the dry run d had to reach and has missed.
+// missedCalls returns those of the calls that the dry run d had to reach and has missed, and childWaitCall if it has missed a Child.Wait.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	waits, isExcepted := d.waits(), map[string]bool{}
 	for _, name := range a.initial.CurrentExceptions().Unreached {
@@ -78,10 +66,8 @@ func (a *activation) missedCalls(d dryRun, calls []string) []string {
 		call := a.initial.currentCall(name)
 		return isExcepted[call] || isChildResult(name) && waits[call] // a child's result may be stored before its start
 	})
-	for id, generation := range a.initial.AwaitedChildren {
-		if generation == a.initial.Generation && d.childWaitCounts[id] == 0 {
-			calls = append(calls, runformat.ChildCall(id, 0))
-		}
+	if d.childWaitCount < a.initial.CurrentChildWaits() {
+		calls = append(calls, childWaitCall)
 	}
 	return calls
 }
@@ -108,7 +94,6 @@ func (a *activation) checkIfStrict() error {
 	if dr.strictBug == nil {
 		return nil
 	}
-	a.locked(func() { a.calls.revertLocked(r.Calls) }) // keep the signals of a Select, which only its replay would store again
 	// If the run was deleted or replaced during the read of its checkpoints, the verdict may be false.
 	_, err := a.view.refresh()
 	return err
@@ -129,13 +114,20 @@ func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
 	if len(stoppedAt) > 0 {
 		found = "stops at " + quoteNames(stoppedAt)
 	}
-	keep := fmt.Sprintf("make it instead of the new call whenever c.HasCall(%q) is true", oldest)
-	if a.initial.Calls[oldest].Select != "" { // HasCall forgets the signals of a Select that has finished
-		keep = "let older runs keep it with flow.Version"
+	fix := fmt.Sprintf("make it instead of the new call whenever c.HasCall(%q) is true", oldest)
+	if oldest == childWaitCall {
+		fix = "let older runs keep it with flow.Version"
 	}
-	return &bugError{message: fmt.Sprintf("workflow %q does not reach the stored call %q\n"+
-		"If that call was renamed or removed, restore it, or %s. "+
-		"If a call or a return was added before it, let older runs skip that with flow.Version. "+
-		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.\n"+
-		"The replay %s, and misses %s.", a.initial.DefinitionID, oldest, keep, found, quoteNames(missed))}
+	return a.differenceBug(oldest, fix, fmt.Sprintf("\nThe replay %s, and misses %s.", found, quoteNames(missed)))
+}
+
+// differenceBug returns the error for a missed call. fix is the remedy for its removal. causes.ParseDifference reads the first two lines.
+// The remedies avoid a plain rollback, which would block the runs that the wrong deploy has begun.
+func (a *activation) differenceBug(call, fix, details string) error {
+	return bugf("workflow %q does not reach the stored call %q\n"+
+		"If that call was renamed or removed, %s. "+
+		"If a call or a return was added before it, raise the version to n, and guard the addition with "+
+		"flow.Version(c, n) >= n || c.HasCall(the added call). "+
+		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.%s",
+		a.initial.DefinitionID, call, fix, details)
 }

@@ -45,7 +45,7 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	}
 	v, err := decodeAs[T](a.Engine, cp.Data)
 	if err != nil {
-		return v, bugf("%s %v", subject, err)
+		return v, decodeBug(subject, err)
 	}
 	if a.values == nil || cp.Kind == runlog.KindSignal {
 		return v, nil
@@ -105,8 +105,9 @@ func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, rem
 		return nil
 	}
 	return bugf("%s has the member %q, which the type %v would lose\n"+
-		"If the field was renamed, keep its stored name in a JSON tag. If it was removed, restore it until its runs have finished. "+
-		"If newer code has added it, the run continues on an engine with that code.%s", subject, path, reflect.TypeFor[T](), remedy)
+		"If the field was renamed or removed, restore it under that name until its runs have finished. Other runs may have stored a new "+
+		"name, so keep that field too, and use the one that is set. "+
+		"If this is an older engine in a rolling deploy, a newer one continues the run.%s", subject, path, reflect.TypeFor[T](), remedy)
 }
 
 // toComparableJSON returns a stored value and the encoding of its decoded form. after is nil if the value has no members to compare.

@@ -103,6 +103,9 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 			state.Until = roundUpForTimer(w.deadline)
 		}
 	}
+	if state.Sources == "" {
+		state.Sources = a.sourcesToStore(w)
+	}
 	a.calls.setPending(w.name, state)
 	a.addSelectSources(w, state.Since)
 	for ; ; isNew = false {

@@ -68,7 +68,7 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 	}
 	atLeast, url := "", pageURL("stuck", "only", onlyBlocked)
 	if len(strict) > 0 && c.Failing > maxDisplayedCount { // the causes of the remaining runs are unknown
-		atLeast, c.Blocked = "At least ", len(others)
+		atLeast = "At least "
 	}
 	var differences findingList
 	listing := causeListing[runquery.Row]{differenceOf: runquery.Row.Difference, params: []string{"page", "stuck", "only", onlyBlocked}}

@@ -156,7 +156,7 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 		"loop":    {renameStep(func(i int) string { return fmt.Sprint("item", 5*i) }), missedCallPrefix + `"step item*"`, missedCallRemedy},
 		"long":    {named(long), missedCallPrefix + `"step ` + long + `"`, missedCallRemedy},
 		"hostile": {named(hostile), missedCallPrefix + `"step <script>x</script>\n\x`, missedCallRemedy},
-		"member":  {loseMember, `the checkpoint step quote * * has the member "Cents"`, "keep its stored name in a JSON tag"},
+		"member":  {loseMember, `the checkpoint step quote * * has the member "Cents"`, "restore it under that name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -213,7 +213,7 @@ func TestEachDifferenceHasItsOwnLine(t *testing.T) {
 	problems := s.doctorProblems(t)
 	require.Len(t, problems, 7)
 	requireLine(t, problems[0], "3 runs are blocked", `"start */ship"`, missedCallRemedy)
-	requireLine(t, problems[1], "2 runs are blocked", `"Cents"`, "JSON tag")
+	requireLine(t, problems[1], "2 runs are blocked", `"Cents"`, "under that name")
 	requireLine(t, problems[2], "1 run is blocked", `"step u"`, "retry -yes")
 	requireLine(t, problems[5], "and 2 more differences", "stuck -causes")
 	requireLine(t, problems[6], "1 run is blocked", "panic: nil map", "deploy a fix")
@@ -223,7 +223,7 @@ func TestEachDifferenceHasItsOwnLine(t *testing.T) {
 	findings, links := m.listItems("?queue=-", "problems")
 	require.Len(t, findings, 5)
 	requireLine(t, findings[0], "3 runs are blocked", `"start */ship"`, missedCallRemedy)
-	requireLine(t, findings[1], "2 runs are blocked", `"Cents"`, "JSON tag")
+	requireLine(t, findings[1], "2 runs are blocked", `"Cents"`, "under that name")
 	requireLine(t, findings[3], "4 more differences")
 	requireLine(t, findings[4], "1 run is blocked", "panic: nil map")
 	m.requireText(links[1], "2 of 11 have this cause")
@@ -250,6 +250,6 @@ func TestMisspeltMemberBlocksAStrictRun(t *testing.T) {
 
 	problems := s.doctorProblems(t)
 	require.Len(t, problems, 2)
-	requireLine(t, problems[0], `rewind the run to "step quote", and resolve it again`, `"Cent"`, "JSON tag")
+	requireLine(t, problems[0], `rewind the run to "step quote", and resolve it again`, `"Cent"`, "under that name")
 	requireLine(t, problems[1], `the input of workflow "order" has the member "Cent"`, "terminate the run, and start another")
 }

@@ -13,10 +13,11 @@ type Difference struct {
 	Remedy string
 }
 
-// differenceError matches the errors of missedCallsBug and lostMemberBug in package flow. Its submatches are the text before the call's
+// differenceError matches the errors of differenceBug and lostMemberBug in package flow. Its submatches are the text before the call's
 // name, that name, the text after it, and the remedy. The loss of an input's member names no call.
 var differenceError = regexp.MustCompile(`^(workflow ".*" does not reach the stored call "[\w-]+ ?|the checkpoint \S+ |` +
-	`rewind the run to "\S+ |the input of workflow ".*")((?s:.*?))("| has the member ".*", which the type .* would lose)\n(If .*)`)
+	`rewind the run to "\S+ |undo the action by hand, and resolve "undo |the input of workflow ".*")` +
+	`((?s:.*?))("| has the member ".*", which the type .* would lose)\n(If .*)`)
 
 var (
 	number        = regexp.MustCompile(`\d+`)

@@ -38,7 +38,9 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 			}
 			step, memberType := describeMember(t, name)
 			value, isPresent := lookUpMember(members, name)
-			if !isPresent {
+			_, isObject := stored[name].(map[string]any)
+			isOmittedStruct := isObject && step != "[]" && memberType != nil && memberType.Kind() == reflect.Struct // by omitzero
+			if !isPresent && !isOmittedStruct {
 				return step, true
 			}
 			if path, isLost = findLostMember(stored[name], value, memberType); isLost {
@@ -85,17 +87,12 @@ func lookUpMember(members map[string]any, name string) (any, bool) {
 	return nil, false
 }
 
-// isEmpty reports whether omitempty would omit the value, or it is a zero time.Time or struct. A member {} may be an element of a set, so
-// the object that has it is not empty.
+// isEmpty reports whether omitempty would omit the value, or it is a zero time.Time. An object of empty members is not empty, because it
+// may be a map whose keys matter.
 func isEmpty(value any) bool {
 	switch value := value.(type) {
 	case map[string]any:
-		for _, member := range value {
-			if object, isObject := member.(map[string]any); isObject && len(object) == 0 || !isEmpty(member) {
-				return false
-			}
-		}
-		return true
+		return len(value) == 0
 	case []any:
 		return len(value) == 0
 	case json.Number:

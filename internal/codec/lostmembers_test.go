@@ -26,6 +26,7 @@ func TestFindLostMember(t *testing.T) {
 		First [1]struct{ SKU string }
 		ByID  map[string]*struct{ SKU string }
 		Extra any
+		Gift  struct{ Wrap bool } `json:",omitzero"`
 		Bill  billWithTotal
 		Skip  int `json:"-"`
 	}
@@ -36,8 +37,9 @@ func TestFindLostMember(t *testing.T) {
 		`{"Bill":{"Cents":1,"Total":1}}`:                           "",
 		`{"Note":"","Tags":[],"Due":"0001-01-01T00:00:00Z"}`:       "",
 		`{"a":null,"b":false,"c":0,"d":"","e":{},"f":[],"g":-0.0}`: "",
-		`{"a":{"b":0,"c":{"d":""}}}`:                               "",
-		`{"a":{"b":0,"c":{"d":1}}}`:                                "a",
+		`{"seats":{"12A":0}}`:                                      "seats",
+		`{"Gift":{"Wrap":false}}`:                                  "",
+		`{"Gift":{"Card":"a"}}`:                                    "Gift.Card",
 		`{"a":true}`:                                               "a",
 		`{"a":1e999}`:                                              "a",
 		`{"a":[0]}`:                                                "a",

@@ -43,6 +43,14 @@ func (s *State) WasNeverAdmitted(status, activePath string) bool {
 // WasResumed reports whether Resume has reopened the run in this generation.
 func (s *GenerationState) WasResumed() bool { return len(s.Resumes) > 0 || len(s.ResumedChildren) > 0 }
 
+// CurrentChildWaits returns 0 if an earlier release has since continued or rewound the run.
+func (s *GenerationState) CurrentChildWaits() int {
+	if s.ChildWaits.ValidIn != s.Generation {
+		return 0
+	}
+	return s.ChildWaits.Count
+}
+
 // RetriedCall returns the state of the call that a Failing names. The run is retrying that call if the result has Attempts.
 func (s *GenerationState) RetriedCall(name string) CallState {
 	if name == BlockedCall {

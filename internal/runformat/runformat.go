@@ -117,9 +117,14 @@ type GenerationState struct {
 	Failing           Failing              `json:"failing,omitzero"`
 	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
 	Undoing           Undoing              `json:"undoing,omitzero"`
-	FailedIn          bson.ObjectID        `json:"failed_in,omitzero"` // a generation whose function has failed
+	FailedIn          bson.ObjectID        `json:"failed_in,omitzero"`   // a generation whose function has failed
+	ChildWaits        ChildWaits           `json:"child_waits,omitzero"` // read it with CurrentChildWaits
+}
 
-	AwaitedChildren map[string]bson.ObjectID `json:"awaited_children,omitempty"` // by run ID, the generation that is in its Child.Wait
+// ChildWaits counts the children for which a strict run has called Child.Wait.
+type ChildWaits struct {
+	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	Count   int           `json:"count"`
 }
 
 // Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,
@@ -163,6 +168,7 @@ type CallState struct {
 	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCallsLocked
 	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
+	Sources     string    `json:"sources,omitempty"`     // of a strict run's Select, as a JSON array; a slice would not be comparable
 	Role        StepRole  `json:"role,omitempty"`
 	MustResolve bool      `json:"must_resolve,omitempty"` // Rewind has dropped the action's resolved result, so an attempt could repeat it
 	Origin                // set only for a step, whose checkpoint ResolveStep may store

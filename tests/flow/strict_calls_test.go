@@ -249,9 +249,12 @@ func selectsSignals(names ...string) call {
 func TestStrictRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
 	strictVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("a"), selectsSignals("shipped"))
-
-		s.deploy(s.charge("a"), selectsSignals("sent"))
+		s.opts.Strict = false
+		s.deploy(func(*flow.Context) error { panic("a replay that ends before the Select") })
 		s.signal("shipped")
+
+		s.opts.Strict = true
+		s.deploy(s.charge("a"), selectsSignals("sent"))
 		s.advance(2 * time.Hour)
 		s.requireBlocked(missesCall("select s: signal shipped"), "charge a")
 
@@ -261,26 +264,55 @@ func TestStrictRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
 	})
 }
 
-func TestStrictRunIsBlockedByAReturnBeforeItsWaitForAChild(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		deploy := func(added ...call) {
-			e := s.newEngine()
-			s.deployOn(e, s.charge("a"), awaitsChild(registerProcedure(e, "ship", awaitParcel), "c", added...), waitFor("end"))
+func TestStrictRunIsBlockedIfItNoLongerWaitsForItsChild(t *testing.T) {
+	type code = func(ship intWorkflow) call
+	waits := func(added ...call) code {
+		return func(ship intWorkflow) call { return inParallel(awaitsChild(ship, "c", added...), waitFor("end")) }
+	}
+	selects := func(count int) code {
+		return func(ship intWorkflow) call {
+			return func(c *flow.Context) error {
+				child, err := flow.StartChild(c, ship, "c", 0)
+				if err == nil {
+					_, err = flow.Select(c, "s", time.Hour, []flow.Source{flow.OnSignal[int]("end"), child}[:count]...)
+				}
+				return err
+			}
 		}
-		deploy()
+	}
+	type change struct {
+		before, after code
+		shipsFirst    bool
+		missed        string
+	}
+	strictCases(t, map[string]change{
+		"return before a pending Wait":  {waits(), waits(rejectOrder), false, "Child.Wait"},
+		"return before a finished Wait": {waits(), waits(rejectOrder), true, "Child.Wait"},
+		"removed from a Select":         {selects(2), selects(1), false, "select s: child c"},
+	}, func(t *testing.T, s *rewindSaga, tc change) {
+		deploy := func(code code) {
+			e := s.newEngine()
+			s.deployOn(e, s.charge("a"), code(registerProcedure(e, "ship", awaitParcel)))
+		}
+		ship := sync.OnceFunc(func() {
+			require.NoError(t, s.e.Signal(s.ctx(), "c", "shipped", 0, ""))
+			s.drain(s.e)
+		})
+		deploy(tc.before)
 		start(s.fixture, s.w, "r", 0)
-		s.drain(s.e)
+		if s.drain(s.e); tc.shipsFirst {
+			ship()
+		}
 
-		deploy(rejectOrder)
-		require.NoError(t, s.e.Signal(s.ctx(), "c", "shipped", 0, ""))
-		s.drain(s.e)
-		s.advance(time.Minute)
-		s.requireBlocked(missesCall("child c"), "charge a")
+		deploy(tc.after)
+		ship()
+		s.signal("end")
+		s.advance(2 * time.Hour)
+		s.requireBlocked(missesCall(tc.missed), "charge a")
 
-		deploy()
+		deploy(tc.before)
 		s.advance(time.Minute)
-		s.requireOutcome("WAITING", "charge a")
-		require.NotContains(t, snapshotFields(s.fixture, s.e, "r"), "awaited_children")
+		s.requireOutcome("DONE", "charge a")
 	})
 }
 

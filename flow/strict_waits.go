@@ -1,0 +1,50 @@
+package flow
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// No checkpoint shows that a run has reached Child.Wait, or what an unfinished Select waits for, so a strict run stores both. Otherwise a
+// deploy could make the run ignore a parcel that has shipped, and refund the order.
+
+// childWaitCall stands for a missed Child.Wait in an error. The run stores only their number, because it may wait for thousands.
+const childWaitCall = "Child.Wait"
+
+func (a *activation) applyChildWaitsLocked(r *run) {
+	if n := len(a.children.waitCounts); a.opts.Strict && n > r.CurrentChildWaits() {
+		r.ChildWaits = runformat.ChildWaits{ValidIn: r.Generation, Count: n}
+	}
+}
+
+// sourcesToStore returns the value of callState.Sources for a wait that has none yet.
+func (a *activation) sourcesToStore(w waitCall) string {
+	if !a.opts.Strict || w.sources == nil {
+		return ""
+	}
+	text, _ := json.Marshal(w.sourceNames()) // strings always encode
+	return string(text)
+}
+
+func (w waitCall) sourceNames() (names []string) {
+	for _, s := range w.sources {
+		names = append(names, s.name())
+	}
+	return names
+}
+
+// blockIfSourceIsLost makes a strict check fail if an unfinished Select lacks a source with which it began to wait.
+func (c *Context) blockIfSourceIsLost(w waitCall) {
+	a := c.activation
+	if !a.opts.Strict || !a.dryRuns.isActive() || a.history.Get(w.name) != nil {
+		return
+	}
+	var stored []string
+	_ = json.Unmarshal([]byte(a.initial.Calls[w.name].Sources), &stored) // the text is empty unless a strict engine has reached the call
+	current := w.sourceNames()
+	if i := slices.IndexFunc(stored, func(name string) bool { return !slices.Contains(current, name) }); i >= 0 {
+		c.stopIf(a.differenceBug(w.name+": "+stored[i], "keep it among the sources until those runs have finished", ""))
+	}
+}
