@@ -53,7 +53,8 @@ func (a *activation) checkRegistrations() error {
 	}
 	for _, action := range a.actions() {
 		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
-			return &bugError{fmt.Sprintf("action %q of step %q is not registered in this engine", action.Action, action.Step), true}
+			const format = "action %q of step %q is not registered in this engine; if it was renamed, register it under both names"
+			return &bugError{fmt.Sprintf(format, action.Action, action.Step), true}
 		}
 	}
 	return nil

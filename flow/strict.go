@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 
 	"github.com/execstore/mongostore/internal/runformat"
 )
@@ -114,7 +115,11 @@ func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
 	if len(stoppedAt) > 0 {
 		found = "stops at " + quoteNames(stoppedAt)
 	}
-	fix := fmt.Sprintf("make it instead of the new call whenever c.HasCall(%q) is true", oldest)
+	argument := strconv.Quote(oldest)
+	if runformat.ParseCall(oldest).Kind == runformat.ChildStartKind { // the ID differs between runs
+		argument = `"start " + the child's ID`
+	}
+	fix := "make it instead of the new call whenever c.HasCall(" + argument + ") is true"
 	if oldest == childWaitCall {
 		fix = "let older runs keep it with flow.Version"
 	}
@@ -126,8 +131,8 @@ func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
 func (a *activation) differenceBug(call, fix, details string) error {
 	return bugf("workflow %q does not reach the stored call %q\n"+
 		"If that call was renamed or removed, %s. "+
-		"If a call or a return was added before it, raise the version to n, and guard the addition with "+
-		"flow.Version(c, n) >= n || c.HasCall(the added call). "+
+		"If a call or a return was added before it, begin the function with v := flow.Version(c, n) for a new version n, "+
+		"and guard the addition with v >= n || c.HasCall(the added call). "+
 		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.%s",
 		a.initial.DefinitionID, call, fix, details)
 }
