@@ -100,6 +100,37 @@ func TestCommandsOfAClaimedRun(t *testing.T) {
 	})
 }
 
+func TestStrictSendsTheSameCommands(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		commandsOfRun := func(id string, isStrict bool) (targets []string) {
+			e, rec := engineWithRecorder(f, flow.Options{Strict: isStrict})
+			var steps stepJournal
+			w := registerProcedure(e, "w", inOrder(steps.step("a"), waitFor("go"), steps.step("b")))
+			f.drain(e) // the setup
+			rec.Reset()
+			start(f, w, id, 0)
+			f.drain(e)
+			require.NoError(t, e.Signal(f.ctx(), id, "go", 0, ""))
+			f.drain(e)
+			for _, command := range rec.Commands() {
+				if strings.Contains(command.Body.String(), id) {
+					targets = append(targets, commandTarget(command.Body))
+				}
+			}
+			f.requireStatus(e, id, "DONE")
+			return targets
+		}
+		var strict, ordinary []string
+		// A run that takes over a second is read again.
+		for round := 0; round == 0 || round < 10 && !slices.Equal(ordinary, strict); round++ {
+			strict, ordinary = commandsOfRun(fmt.Sprint("strict-", round), true), commandsOfRun(fmt.Sprint("ordinary-", round), false)
+		}
+		require.NotEmpty(t, strict)
+		require.Equal(t, ordinary, strict)
+	})
+}
+
 func TestLateStepsCostAsLittleAsEarlyOnes(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -36,6 +36,11 @@ var tables = []table{
 		{"requests/state/commits", "200 steps of 10 ms with `SetState` (baseline: without)"},
 		{"requests/state/time", "seconds for those steps"},
 	}},
+	{"strict", []column{{mongostore, "with `Strict`"}, {baseline, "without"}}, true, []line{
+		{"strict/concurrent/speed", "32 callers"},
+		{"strict/single/speed", "one caller"},
+		{"strict/wake/speed", "32 callers who each wake a run"},
+	}},
 	{"jobs-default", peerColumns, true, []line{
 		{"enqueue", enqueueLabel},
 		{"drain", drainLabel},
