@@ -38,7 +38,8 @@ func decodeInput[In any](c *Context, input payload) In {
 // decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, as a webhook sends more than its reader wants.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
-	if undo := runformat.UndoKind.Call(runformat.ParseCall(cp.Name).Name); cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
+	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
+		undo := runformat.UndoKind.Call(runformat.ParseCall(cp.Name).Name)
 		subject = fmt.Sprintf("undo the action by hand, and resolve %q: its resolved result", undo)
 	} else if cp.Resolved {
 		subject = fmt.Sprintf("rewind the run to %q, and resolve it again: its resolved result", cp.Name)
