@@ -18,10 +18,16 @@ import (
 // values that need no further check. It is safe for concurrent use, and a nil valueChecker checks nothing.
 type valueChecker struct{ wholeValues sync.Map }
 
+// checkedValue is a key of wholeValues. typ is nil for a result that the activation has encoded.
+type checkedValue struct {
+	cp  *checkpoint
+	typ reflect.Type
+}
+
 // markWhole exempts a result that this activation has encoded.
 func (v *valueChecker) markWhole(cp *checkpoint) {
 	if v != nil {
-		v.wholeValues.Store(cp, true)
+		v.wholeValues.Store(checkedValue{cp: cp}, true)
 	}
 }
 
@@ -51,16 +57,13 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if a.values == nil || cp.Kind == runlog.KindSignal {
 		return v, nil
 	}
-	type check struct {
-		*checkpoint
-		reflect.Type
-	}
-	_, isOwn := a.values.wholeValues.Load(cp)
-	if _, isChecked := a.values.wholeValues.Load(check{cp, reflect.TypeFor[T]()}); isOwn || isChecked {
+	key := checkedValue{cp, reflect.TypeFor[T]()}
+	_, isOwn := a.values.wholeValues.Load(checkedValue{cp: cp})
+	if _, isChecked := a.values.wholeValues.Load(key); isOwn || isChecked {
 		return v, nil
 	}
 	if err = lostMemberBug(a, cp.Data, v, subject, ""); err == nil {
-		a.values.wholeValues.Store(check{cp, reflect.TypeFor[T]()}, true)
+		a.values.wholeValues.Store(key, true)
 	}
 	return v, err
 }
