@@ -65,7 +65,8 @@ var busFaultTests = tests{
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{Order: "a"})
 		drain(t, bus)
 		again := b.doc(t, "h:e").Lookup("available_at").Time()
-		require.WithinRange(t, again, b.clock.Now(), b.clock.Now().Add(200*time.Millisecond))
+		limit := 200 * time.Millisecond << (len(got.list()) - 1) // a backoff under a millisecond lets the same drain make another attempt
+		require.WithinRange(t, again, b.clock.Now(), b.clock.Now().Add(limit))
 	},
 
 	"RetryAfterOverridesTheBackoff": func(t *testing.T, b *bundle) {
