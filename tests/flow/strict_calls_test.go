@@ -223,6 +223,7 @@ func TestStrictCancellationAppliesAtEachBranchWithoutAGuess(t *testing.T) {
 	strictVariant(t, func(t *testing.T, s *rewindSaga) {
 		var executions atomic.Int64
 		count := func(*flow.Context) error { executions.Add(1); return nil }
+		// The sleep lets the added step meet the cancellation before this branch has replayed. The result is the same in either order.
 		slow := inOrder(func(*flow.Context) error { time.Sleep(20 * time.Millisecond); return nil }, s.payment("pay"), awaitParcel)
 		s.begin(count, inParallel(slow))
 

@@ -65,8 +65,8 @@ func TestSignalAfterCancelWinsOnlyWithoutStrict(t *testing.T) {
 	})
 }
 
-func TestCleanUpOfAStrictRunReadsALaterSignal(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestStrictRunGetsItsCancellationBeforeALaterSignal(t *testing.T) {
+	strictTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(func(c *flow.Context) error {
 			return errors.Join(awaitParcel(c), inOrder(awaitParcel, s.step("recall"))(c))
 		})
