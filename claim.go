@@ -17,6 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/readahead"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -34,7 +35,7 @@ type ClaimOptions struct {
 
 const (
 	defaultClaimLimit    = 10
-	defaultLeaseDuration = 30 * time.Second
+	defaultLeaseDuration = runner.DefaultLeaseFor
 	maxClaimPageSize     = 1000 // maximum number of executions that a claim reads per query
 	maxClaimRereads      = 1000 // how often one claim may read a page again after it has repaired a document
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions

@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -29,7 +30,7 @@ type ClaimOptions struct {
 const (
 	defaultClaimLimit    = 10
 	maxClaimLimit        = 10_000
-	defaultLeaseDuration = 30 * time.Second
+	defaultLeaseDuration = runner.DefaultLeaseFor
 	minLeaseDuration     = 100 * time.Millisecond // leaves time to renew the lease
 	maxLeaseDuration     = 365 * 24 * time.Hour
 

@@ -44,6 +44,7 @@ type fakeSource struct {
 	extendErr  error
 	down       bool // simulates an outage: commands block until their context ends
 
+	election       func(ctx context.Context) error // if not nil, is called before each renewal and probe, and may fail it
 	renewals       atomic.Int64
 	droppedRenewal int64         // the number of a renewal that gets no reply
 	outage         time.Duration // how long after droppedRenewal other renewals and probes wait
@@ -159,7 +160,9 @@ func (src *fakeSource) Extend(ctx context.Context, held []*fakeJob) ([]*fakeJob,
 	if isDropped {
 		src.outageEnd.Store(int64(src.now() + src.outage))
 	}
-	src.awaitOutageEnd()
+	if err := src.awaitOutageEnd(ctx); err != nil {
+		return nil, err
+	}
 	if src.connections != nil {
 		select {
 		case src.connections <- struct{}{}:
@@ -182,13 +185,21 @@ func (src *fakeSource) ProbeServer(ctx context.Context) error {
 	if src.isRouter {
 		return nil
 	}
-	src.awaitOutageEnd()
+	if err := src.awaitOutageEnd(ctx); err != nil {
+		return err
+	}
 	return src.command(ctx, func() {})
 }
 
 func (src *fakeSource) IsSharded() bool { return src.isRouter }
 
-func (src *fakeSource) awaitOutageEnd() { time.Sleep(time.Duration(src.outageEnd.Load()) - src.now()) }
+func (src *fakeSource) awaitOutageEnd(ctx context.Context) error {
+	if src.election != nil {
+		return src.election(ctx)
+	}
+	time.Sleep(time.Duration(src.outageEnd.Load()) - src.now())
+	return nil
+}
 
 func (src *fakeSource) Release(ctx context.Context, jobs []*fakeJob, done func(*fakeJob)) {
 	_ = src.command(ctx, func() {

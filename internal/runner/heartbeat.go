@@ -15,39 +15,83 @@ import (
 // minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
 const minRenewalTimeout = 250 * time.Millisecond
 
-// renewLeasesLoop renews all held leases every LeaseFor/4 until ctx ends.
+// Renewals must be frequent enough for a job to survive an election, which by MongoDB's manual takes up to 12 s.
+const (
+	electionAllowance        = 13 * time.Second // includes a second to find the new primary and to send the renewal
+	minElectionRenewInterval = 2 * time.Second  // a lease that would need a shorter interval does not outlast an election
+)
+
+// renewInterval returns the age at which a lease is renewed. It is a quarter of LeaseFor, or less if an election that began just before
+// that renewal would outlast the half of LeaseFor after which the job is cancelled.
+func (r *Runner[T]) renewInterval() time.Duration {
+	if r.sparesTransactions.Load() {
+		return r.quarterOfLease()
+	}
+	return min(r.quarterOfLease(), max(r.cfg.LeaseFor/2-electionAllowance, minElectionRenewInterval))
+}
+
+func (r *Runner[T]) quarterOfLease() time.Duration { return max(r.cfg.LeaseFor/4, time.Millisecond) }
+
+// spareTransactions makes the runner renew only every quarter of LeaseFor, if a renewal of h can have caused a write conflict. A
+// handler's transaction that spans every renewal could otherwise never commit.
+func (r *Runner[T]) spareTransactions(h *heldLease[T]) {
+	if h.wasRenewalSent.Load() && r.renewInterval() < r.quarterOfLease() && !r.sparesTransactions.Swap(true) {
+		r.cfg.Logger.Warn("mongostore: a handler's transaction has conflicted with a lease renewal; renewals are now less frequent, "+
+			"so an election may cancel handlers; shorten the transaction or raise LeaseFor to a minute", "execution", h.ID)
+	}
+}
+
+// renewLeasesLoop renews the held leases until ctx ends.
 func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
-	tick := time.NewTicker(st.renewInterval())
-	defer tick.Stop()
-	for {
+	for isFailing := false; ctx.Err() == nil; {
+		began, interval := time.Now(), st.renewInterval()
+		leases, oldest := st.takeLeasesToRenew(began, interval)
+		next, timeout := oldest.Add(interval), st.quarterOfLease()
+		if isFailing { // a command to a silent former primary must leave time for another
+			timeout = min(timeout, max(time.Until(oldest.Add(st.cfg.LeaseFor/2))/2, st.overdueRenewalAge()))
+		}
+		var err error
+		if len(leases) > 0 {
+			next, err = began.Add(interval/8), st.renewLeases(ctx, leases, timeout) // the pause limits the retries of a failing renewal
+		}
+		if err != nil && !isFailing {
+			st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
+		}
+		isFailing = err != nil
 		select {
 		case <-ctx.Done():
-			return
-		case <-tick.C:
-			st.renewHeldLeases(ctx)
+		case <-time.After(time.Until(next)):
 		case <-st.earlyRenewalSignal:
-			st.renewHeldLeases(ctx)
 		}
 	}
 }
 
-func (st *activeRunner[T]) renewInterval() time.Duration {
-	return max(st.cfg.LeaseFor/4, time.Millisecond)
-}
-
-func (st *activeRunner[T]) renewHeldLeases(ctx context.Context) {
+// takeLeasesToRenew returns nothing until a lease was last written an interval ago, so a short job costs no renewal. It then includes the
+// leases of half that age, to save commands. oldest is the earliest time at which a lease was last written, or now.
+func (st *activeRunner[T]) takeLeasesToRenew(now time.Time, interval time.Duration) (leases []T, oldest time.Time) {
 	st.mu.Lock()
-	leases := make([]T, 0, len(st.heldLeases))
+	defer st.mu.Unlock()
+	oldest = now
 	for l, h := range st.heldLeases {
-		if !errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
+		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
+			continue
+		}
+		if oldest = earlierTime(oldest, h.writtenAt); now.Sub(h.writtenAt) >= interval/2 {
 			leases = append(leases, l)
 		}
 	}
-	st.mu.Unlock()
-	if len(leases) == 0 {
-		return
+	if now.Sub(oldest) < interval {
+		return nil, oldest
 	}
-	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), st.renewInterval()) // if the renewal takes longer, the handlers are cancelled
+	for _, l := range leases {
+		st.heldLeases[l].wasRenewalSent.Store(true)
+	}
+	return leases, oldest
+}
+
+// renewLeases returns an error if the server has renewed none of the leases.
+func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), timeout)
 	defer cancel()
 	renew := func() error { return st.renewTogether(ctx, leases) }
 	err := mongox.RetryWhileOverloaded(ctx, renew)
@@ -61,8 +105,14 @@ func (st *activeRunner[T]) renewHeldLeases(ctx context.Context) {
 	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
 		st.renewSeparately(ctx, leases, time.Duration(st.writeLatency.Load()), func() {})
 	default:
-		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
+		return err
 	}
+	return nil
+}
+
+// overdueRenewalAge returns how long a renewal can take on a server that is only as slow as it has been.
+func (st *activeRunner[T]) overdueRenewalAge() time.Duration {
+	return max(4*time.Duration(st.writeLatency.Load()), minRenewalTimeout)
 }
 
 // renewTogether renews leases in one command. If a document seems to block that command, renewTogether also renews the
@@ -84,7 +134,7 @@ func (st *activeRunner[T]) renewTogether(ctx context.Context, leases []T) error 
 		return err
 	}
 	stop := batch.Watch{
-		OverdueAfter: min(max(4*time.Duration(st.writeLatency.Load()), minRenewalTimeout), st.renewInterval()/4),
+		OverdueAfter: min(st.overdueRenewalAge(), st.quarterOfLease()/4),
 		DecideAfter:  deadline.Sub(sent) / 2,
 		Requests:     len(leases),
 		Probe:        probe,
@@ -114,13 +164,16 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 	defer st.mu.Unlock()
 	for _, l := range leases {
 		h, holding := st.heldLeases[l]
-		switch {
-		case !holding:
-		case slices.Contains(lost, l):
+		if !holding {
+			continue
+		}
+		if slices.Contains(lost, l) {
 			h.cancel(st.cfg.ErrLost)
-		case sent.Before(h.renewalSentAt): // a probe has renewed this lease more recently
-		case h.expiryTimer.Stop(): // Stop returns false if the timer has just cancelled the job
-			h.renewalSentAt = sent
+		}
+		if sent.Before(h.writtenAt) { // a probe has renewed this lease more recently
+			continue
+		}
+		if h.writtenAt = sent; h.expiryTimer.Stop() { // Stop returns false if the timer has just cancelled the job
 			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
 		}
 	}

@@ -58,6 +58,9 @@ type Config struct {
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
+// DefaultLeaseFor is the default duration of every lease.
+const DefaultLeaseFor = 30 * time.Second
+
 // ErrStopped is the cancellation cause of a job's context if a shutdown takes longer than StopTimeout.
 var ErrStopped = errors.New("cancelled by shutdown: StopTimeout has elapsed")
 
@@ -81,6 +84,8 @@ func StopLimit(stopTimeout time.Duration) time.Duration {
 type Runner[T comparable] struct {
 	source Source[T]
 	cfg    Config
+
+	sparesTransactions atomic.Bool // see spareTransactions
 
 	mu                             sync.Mutex
 	active                         *activeRunner[T] // nil unless Run or Drain is in progress
