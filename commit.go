@@ -123,7 +123,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 		return CommitResult{}, err
 	}
 	h.recordAppliedCommit(a)
-	woke := !a.isHandedOver && s.wakeRelaysAfterCommit(a, inTransaction)
+	woke := !a.isHandedOver && s.wakeRelaysAfterCommit(ctx, a, inTransaction)
 	if !inTransaction { // the lease caches the committed state to save a read, but not if a transaction could still undo it
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}

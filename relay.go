@@ -17,6 +17,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
@@ -96,8 +97,9 @@ type RelayConfig struct {
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
 	// negative value retries handler errors forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
-	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
+	// LeaseFor is how long a lease lasts. The relay renews a lease at least every LeaseFor/4, and by default every 2 s so that a
+	// handler outlasts an election. The clocks of two processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is
+	// 100 ms to one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can
 	// receive notifications of new work from other processes, and 1 s otherwise. A relay that takes 1,000 leases a minute
@@ -404,12 +406,15 @@ const (
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a
-// relay in this process was woken immediately. If the commit is part of the caller's transaction, the wakeup
-// is delayed a little, because relays cannot see the entries until that transaction commits.
-func (s *Store) wakeRelaysAfterCommit(a *commitAttempt, inTransaction bool) (immediate bool) {
+// wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a relay in this process was
+// woken immediately. Relays cannot see the entries of a transaction until it commits. If the caller has started the transaction with the
+// driver, that time is unknown, so the wakeup is delayed a little.
+func (s *Store) wakeRelaysAfterCommit(ctx context.Context, a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
-	if inTransaction {
+	if hasEntries && inTransaction {
+		if mongox.AfterCommit(ctx, func() { s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due) }) {
+			return false
+		}
 		due = max(due, s.now()+relayWakeDelayInTransactionSeconds)
 	}
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)

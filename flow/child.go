@@ -117,7 +117,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	c.stopIf(err)
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
 		cp.Data.JSON = attachedChildMarker
-		q.nudgeLimitAfterStart(stored.Ticket, false)
+		q.nudgeLimitAfterStart(a.ctx, stored.Ticket)
 		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
 	cp.At, cp.Seq = since, seq-1 // seq is reserved for the child's result, so the start sorts first even if it is stored later

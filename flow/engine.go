@@ -54,6 +54,10 @@ type Options struct {
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
+	// LimitLeaseFor is how long the lease lasts under which an engine assigns the slots of a limit. If that engine crashes, the limit admits
+	// nothing for up to this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default is
+	// 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
+	LimitLeaseFor time.Duration
 	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it
 	// as long-running. Set it to at least a minute more than your longest step or Parallel. It is also how long a step may
 	// keep failing before its run counts in Stats.Failing. The default is 5 minutes, and a negative value disables both reports.

@@ -1,11 +1,14 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -14,6 +17,9 @@ import (
 
 func (e *Engine) initLimits() (err error) {
 	e.limitServerReady = make(chan struct{})
+	if d := e.opts.LimitLeaseFor; d != 0 && (d < 100*time.Millisecond || d > 365*24*time.Hour) {
+		return invalid("Options.LimitLeaseFor", "must be between 100 ms and one year")
+	}
 	if e.declaredQuotas, err = validateAndCopyLimits(e.opts.Limits); err != nil {
 		return err
 	}
@@ -32,7 +38,8 @@ func (e *Engine) startServingLimits() error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.limitServer == nil {
-		if e.limitServer, err = set.NewServer(ticketAdmitter{e}, e.declaredQuotas, e.opts.PollEvery, e.opts.LeaseFor); err == nil {
+		leaseFor := cmp.Or(e.opts.LimitLeaseFor, min(e.opts.LeaseFor, limits.DefaultLeaseFor))
+		if e.limitServer, err = set.NewServer(ticketAdmitter{e}, e.declaredQuotas, e.opts.PollEvery, leaseFor); err == nil {
 			close(e.limitServerReady)
 		}
 	}
@@ -116,16 +123,12 @@ func (q *queue) nudgeLimitsIfChanged(h *mongostore.Header, before, after []ticke
 }
 
 // nudgeLimitAfterStart asks the limit of a new run's ticket to assign its slots now, so that the run need not wait for a poll.
-func (q *queue) nudgeLimitAfterStart(t runformat.Ticket, isInTransaction bool) {
+func (q *queue) nudgeLimitAfterStart(ctx context.Context, t runformat.Ticket) {
 	if t.Limit == "" {
 		return
 	}
-	switch set, err := q.openLimits(); {
-	case err != nil:
-	case isInTransaction:
-		set.NudgeAfterTransaction(t.Limit)
-	default:
-		set.Nudge(t.Limit)
+	if set, err := q.openLimits(); err == nil {
+		set.NudgeAfterWrite(ctx, t.Limit)
 	}
 }
 

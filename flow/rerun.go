@@ -133,7 +133,7 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generationID) {
 	isInTransaction := mongo.SessionFromContext(ctx) != nil
 	if r.isQueued() {
-		e.nudgeLimitAfterStart(r.Ticket, isInTransaction)
+		e.nudgeLimitAfterStart(ctx, r.Ticket)
 	}
 	if replaced.Generation.IsZero() || replaced == r.generationID() || isInTransaction {
 		return

@@ -217,7 +217,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 		r.applyOptions(s.opts.Start)
 		var other *run
 		if other, err = e.create(ctx, r); err == nil {
-			e.nudgeLimitAfterStart(r.Ticket, false)
+			e.nudgeLimitAfterStart(ctx, r.Ticket)
 		}
 		if !errors.Is(err, mongostore.ErrExists) {
 			return err

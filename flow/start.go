@@ -8,8 +8,6 @@ import (
 	"maps"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
 	"github.com/execstore/mongostore/internal/runformat"
@@ -80,7 +78,7 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 	if err != nil {
 		return nil, err
 	}
-	w.engine.nudgeLimitAfterStart(r.Ticket, mongo.SessionFromContext(ctx) != nil)
+	w.engine.nudgeLimitAfterStart(ctx, r.Ticket)
 	h := w.Handle(id)
 	if existing == nil {
 		h.createdAt = time.Now()

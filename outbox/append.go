@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -138,6 +139,13 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	}
 	for key, n := range counts {
 		last[key] -= n // now the sequence number just before the first new event
+	}
+	if txn == nil { // the transaction belongs to the driver, to a step of flow or to another Store
+		txn = newTxnAttempt(nil)
+		mongox.AfterCommit(ctx, func() {
+			s.makeClaimsSeeAppendedDeliveries(txn)
+			s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)
+		})
 	}
 	docs := buildDeliveryDocs(fresh, last, snapshot, txn, now)
 	_, err = s.deliveries.InsertMany(ctx, docs, options.InsertMany().SetOrdered(s.keepsWriteOrder(len(docs))))
@@ -269,10 +277,7 @@ func (s *Store) raiseKeyCountersAboveStoredSeqs(ctx context.Context, last, count
 // Later deliveries of a queue are stored as waiting. If all were pending until a claim set them aside, the first claim would
 // pay for the whole backlog.
 func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
-	callerTxn := txn == nil
-	if callerTxn {
-		txn = newTxnAttempt(nil)
-	}
+	callerTxn := txn.txnSession == nil
 	next := maps.Clone(last)
 	for _, e := range entries {
 		if e.orderingKey != "" {

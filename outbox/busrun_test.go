@@ -61,6 +61,23 @@ var busRunTests = tests{
 		}
 	},
 
+	"IsWokenByTheTransactionOfAnotherStore": func(t *testing.T, b *bundle) { // such as that of a step of flow
+		mongotest.SkipIfShort(t, "a variant of IsWokenByALocalPublish")
+		bus := b.unpolledBus(t)
+		got := make(chan string, 100)
+		handle := func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }
+		subscribe(t, bus, "h", handle, outbox.SubscribeOptions{})
+		startBus(t, bus)
+		b.publish(t, bus, outbox.PublishOptions{}, placed{Order: "first"})
+		mongotest.Receive(t, got)
+		waitUntilIdle()
+		other := b.newStore(t, b.client)
+		require.NoError(t, other.Transaction(t.Context(), func(ctx context.Context) error {
+			return bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, placed{Order: "next"})
+		}))
+		require.Equal(t, "next", mongotest.Receive(t, got))
+	},
+
 	"IsWokenByALocalRequeue": func(t *testing.T, b *bundle) {
 		bus := b.unpolledBus(t)
 		got := make(chan int, 100)

@@ -103,6 +103,7 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 		txn, began := newTxnAttempt(shared), time.Now()
 		switch retry, err := txn.runAndCommit(ctx, fn); {
 		case err == nil:
+			txn.runCommitHooks()
 			s.unblockDeliveriesAndWakeHandlers(ctx, txn)
 			return nil
 		case !retry:
@@ -165,6 +166,7 @@ type txnAttempt struct {
 
 	hasBlockedDeliveryByHandlerKey map[string]bool // per "handler:key" queue that this attempt appended to: true if a new delivery must wait for an earlier one
 	keyQueuesWithCompletedDelivery map[string]bool // "handler:key" pairs for which this attempt completed a delivery
+	runCommitHooks                 func()          // wakes relays and engines, and the buses of other stores
 	handlersToWakeAfterCommit      map[string]bool
 	earliestAppendedDueAt          time.Time // earliest due time of the pending deliveries appended; zero if there are none
 }
@@ -190,7 +192,9 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 		return false, wrapErr("start transaction", err)
 	}
 	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
-	err = fn(mongo.NewSessionContext(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session))
+	var txnCtx context.Context
+	txnCtx, txn.runCommitHooks = mongox.WithCommitHooks(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session)
+	err = fn(txnCtx)
 	if err == nil && txn.session.TransactionRunning() {
 		err = txn.appendErr
 	}
@@ -214,9 +218,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 // unblockDeliveriesAndWakeHandlers makes deliveries claimable if the commit left them first in line for their key,
 // and wakes their handlers. It only logs errors, because a check that runs every second does the same work.
 func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAttempt) {
-	if !txn.earliestAppendedDueAt.IsZero() {
-		s.claimScans.lowerScanStartToInclude(txn.earliestAppendedDueAt)
-	}
+	s.makeClaimsSeeAppendedDeliveries(txn)
 	var appended []string
 	for keyQueue, waits := range txn.hasBlockedDeliveryByHandlerKey {
 		if waits && !txn.keyQueuesWithCompletedDelivery[keyQueue] {
@@ -234,6 +236,12 @@ func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAt
 		s.cfg.Logger.Warn("outbox: failed to schedule waiting deliveries after commit; the periodic repair will retry", "error", err)
 	}
 	s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)
+}
+
+func (s *Store) makeClaimsSeeAppendedDeliveries(txn *txnAttempt) {
+	if !txn.earliestAppendedDueAt.IsZero() {
+		s.claimScans.lowerScanStartToInclude(txn.earliestAppendedDueAt)
+	}
 }
 
 // lockSession serializes use of the session in ctx, because a session runs one command at a time. It does

@@ -7,13 +7,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
 const (
 	minNudgeInterval = 20 * time.Millisecond
-	// nudgeDelayForTransaction is how long NudgeAfterTransaction waits. The caller's transaction has usually committed by then.
+	// nudgeDelayForTransaction is how long NudgeAfterWrite waits for a transaction whose end it cannot observe.
 	nudgeDelayForTransaction = 100 * time.Millisecond
 )
 
@@ -100,8 +101,11 @@ func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	return s.latestSend
 }
 
-// NudgeAfterTransaction is like Nudge, for a change that a pass cannot see until the caller's transaction commits.
-func (n *nudger) NudgeAfterTransaction(limit string) {
+// NudgeAfterWrite is like Nudge, for a write that was made with ctx. A pass cannot see the write of a transaction until that commits.
+func (n *nudger) NudgeAfterWrite(ctx context.Context, limit string) {
+	if mongox.AfterCommit(ctx, func() { n.Nudge(limit) }) {
+		return
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.startTaskLocked(func(delayCtx context.Context) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // recordingNudger records "<limit> at <time since the test began>" for each send. The time is that of a synctest bubble.
@@ -63,9 +64,11 @@ func TestNudgeDuringASendIsSentAfterIt(t *testing.T) {
 	})
 }
 
+var inDriverTransaction = mongo.NewSessionContext(context.Background(), new(mongo.Session))
+
 func TestNudgeAfterTransactionIsDelayed(t *testing.T) {
 	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
-		n.NudgeAfterTransaction("a")
+		n.NudgeAfterWrite(inDriverTransaction, "a")
 		require.Equal(t, []string{"a at 100ms"}, n.takeAfter(time.Hour))
 	})
 }
@@ -76,7 +79,7 @@ func TestFlushSendsPendingNudgesAtOnce(t *testing.T) {
 		n.Nudge("a")
 		require.Equal(t, []string{"a at 0s"}, n.takeAfter(0))
 		n.Nudge("a")
-		n.NudgeAfterTransaction("b")
+		n.NudgeAfterWrite(inDriverTransaction, "b")
 		require.NoError(t, n.Flush(t.Context()))
 		require.ElementsMatch(t, []string{"a at 0s", "b at 0s"}, n.sent)
 

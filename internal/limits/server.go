@@ -40,14 +40,15 @@ type Server struct {
 }
 
 const (
-	maxLimitLeaseDuration = 5 * time.Second // if a process crashes during a pass, the limit admits nothing for up to this long
-	defaultPollEvery      = 5 * time.Second
+	// DefaultLeaseFor is short, because a limit admits nothing for up to this long if a process crashes during a pass.
+	DefaultLeaseFor  = 5 * time.Second
+	defaultPollEvery = 5 * time.Second
 	// listLimitsInterval is how often Run lists the stored limits, to find those that other engines have declared. Run then also nudges
 	// each limit that has holders, in case a run has finished and its nudge was lost.
 	listLimitsInterval = 30 * time.Second
 )
 
-// NewServer returns a Server whose Run and Drain store the declared quotas. pollEvery and leaseFor are the engine's options.
+// NewServer returns a Server whose Run and Drain store the declared quotas. A zero duration means the default.
 func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseFor time.Duration) (*Server, error) {
 	srv := &Server{
 		limits: s, runUpdater: runs, declaredQuotas: declared, pollEvery: cmp.Or(pollEvery, defaultPollEvery),
@@ -56,7 +57,7 @@ func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseF
 	handlers := mongostore.Handlers{Timer: srv.handleTimer, Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}
 	relay, err := s.limitStore.NewRelay(handlers, mongostore.RelayConfig{
 		Workers: 64, MaxAttempts: -1, PollEvery: pollEvery, StopTimeout: time.Second, StuckAfter: -1,
-		LeaseFor: min(cmp.Or(leaseFor, maxLimitLeaseDuration), maxLimitLeaseDuration),
+		LeaseFor: cmp.Or(leaseFor, DefaultLeaseFor),
 		Backoff:  func(attempt int) time.Duration { return min(time.Duration(attempt)*100*time.Millisecond, time.Second) },
 	})
 	if err != nil {

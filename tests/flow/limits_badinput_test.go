@@ -68,6 +68,9 @@ func TestLimitOptionsAreValidatedByNew(t *testing.T) {
 			}
 		}
 		requireRejected(flow.Options{Step: inLimit("")}, "Options.Step.Ticket.Limit")
+		for _, d := range []time.Duration{-1, 100*time.Millisecond - 1, 366 * 24 * time.Hour} {
+			requireRejected(flow.Options{LimitLeaseFor: d}, "Options.LimitLeaseFor")
+		}
 
 		longest := concurrencyOf(1)
 		for err == nil { // the limits' collections have longer names than the queue's own
