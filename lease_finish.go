@@ -22,6 +22,7 @@ type leaseFinishUpdate struct {
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
+	mayBeApplied              bool // an earlier send has failed, so a miss does not show that the lease was lost
 	reportsUnknownOutcome     bool // see confirmOwnFinish; a relay does not need to know which holder finished
 }
 
@@ -42,7 +43,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	switch {
 	case err == nil && matched == len(leases):
 		return nil, nil
-	case err == nil && single && !finishUpdates[0].acksAllEntries:
+	case err == nil && single && !finishUpdates[0].acksAllEntries && !finishUpdates[0].mayBeApplied:
 		return leases, nil
 	case err != nil && single && !writeMayHaveApplied(err) && !isDocumentFull(err):
 		return nil, err
@@ -164,7 +165,7 @@ func (o leaseFinishUpdate) wasApplied(doc bson.Raw, replyLost bool) bool {
 	acked := o.ackedKeys
 	// If the update's reply was lost, a commit may have armed an acked timer again before the document was
 	// read. Finding that timer does not show that the update failed, so ignore timers.
-	if free && replyLost {
+	if free && (replyLost || o.mayBeApplied) {
 		acked = slices.DeleteFunc(slices.Clone(acked), isTimerKey)
 	}
 	if len(acked) == 0 {

@@ -235,7 +235,8 @@ func isPermanentFailure(e Entry, err error) bool {
 func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliveryProgress) (ok bool) {
 	ctx, release := wait.Detach(sc.schedulerJob.Context())
 	defer release()
-	switch err := mongox.RetryWhileOverloaded(ctx, func() error { return r.store.deadLetterEntry(ctx, f.entryKey, f.err, true) }); {
+	write := func() error { return r.store.deadLetterEntry(ctx, f.entryKey, f.err, true) }
+	switch err := mongox.RetryTransient(ctx, r.cfg.LeaseFor, write); {
 	case isDocumentFull(err):
 		p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
 	case err != nil:

@@ -17,15 +17,17 @@ import (
 // leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
 type leaseFinisher struct {
 	runner.Batcher[*leaseFinishRequest]
-	store *Store
+	store    *Store
+	leaseFor time.Duration
 }
 
 type leaseFinishRequest struct {
-	ctx    context.Context // cancelled when the relay is stopping and cannot wait any longer
-	lease  *Lease
-	update leaseFinishUpdate
-	onDone func(err error)
-	isDone atomic.Bool
+	ctx          context.Context // cancelled when the relay is stopping and cannot wait any longer
+	lease        *Lease
+	update       leaseFinishUpdate
+	onDone       func(err error)
+	isDone       atomic.Bool
+	transientErr error // why the latest try has left the request without a result
 }
 
 // report calls onDone, unless the request already has a result.
@@ -40,8 +42,10 @@ func (r *leaseFinishRequest) report(isLost bool, err error) {
 
 const maxLeasesPerFinishBatch = 200
 
-func (f *leaseFinisher) init(s *Store) {
-	f.store, f.Send, f.MaxBatch, f.AwaitsBursts = s, f.sendBatch, maxLeasesPerFinishBatch, s.finishesAwaitBursts
+func (f *leaseFinisher) init(s *Store, leaseFor time.Duration) {
+	f.store, f.leaseFor = s, leaseFor
+	f.Send, f.MaxBatch, f.AwaitsBursts = f.sendBatch, maxLeasesPerFinishBatch, s.finishesAwaitBursts
+	f.OverdueAfter = func() time.Duration { return max(s.cfg.OpTimeout/8, s.claims.timeoutForLockWaitAndWrite()) }
 }
 
 // enqueueFinish queues the update that finishes l, and later calls done with its error, if any.
@@ -49,23 +53,31 @@ func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdat
 	f.Add(&leaseFinishRequest{ctx: ctx, lease: l, update: finishUpdate, onDone: done})
 }
 
-// sendBatch finishes the leases in the background. It returns, which lets the next batch start, once they are finished
-// or overdue.
+// sendBatch finishes the leases, and reports a result for each request.
 func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
-	overdueAfter, ended := max(f.store.cfg.OpTimeout/8, f.store.claims.timeoutForLockWaitAndWrite()), make(chan struct{})
-	go func() {
-		defer close(ended)
-		f.finishAll(withoutSession(requests[len(requests)-1].ctx), requests, overdueAfter)
-	}()
-	select {
-	case <-ended:
-	case <-time.After(overdueAfter):
+	ctx := withoutSession(requests[len(requests)-1].ctx)
+	_ = mongox.RetryTransient(ctx, f.leaseFor, func() (err error) { // each request has its own error
+		f.finishAll(ctx, requests, f.OverdueAfter())
+		requests = withoutResult(requests)
+		for _, req := range requests {
+			req.update.mayBeApplied, err = true, req.transientErr
+		}
+		return err
+	})
+	for _, req := range requests {
+		req.report(false, req.transientErr)
 	}
 }
 
-// finishAll finishes the leases in one batch, and reports a result for each request. If the batch times out or is
-// blocked, it is sent again, because the connection may be dead. The leases are finished individually only if it is
-// blocked again, or if just one lease is left.
+// reportUnlessTransient is like report, but after a transient error it leaves the request for another try.
+func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
+	if r.transientErr = err; !mongox.IsTransient(err) {
+		r.report(isLost, err)
+	}
+}
+
+// finishAll finishes the leases in one batch. If the batch times out or is blocked, it is sent again, because the connection may be
+// dead. The leases are finished individually only if it is blocked again, or if just one lease is left.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
 	var sendAlone bool
 	finishRest := func() (err error) {
@@ -82,7 +94,7 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 	}
 	if requests = withoutResult(requests); !sendAlone {
 		for _, req := range requests {
-			req.report(false, err)
+			req.reportUnlessTransient(false, err)
 		}
 		return
 	}
@@ -108,7 +120,7 @@ func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFi
 		if cause := context.Cause(ctx); err != nil && mongo.IsTimeout(cause) {
 			err = cause
 		}
-		requests[i].report(err == nil && !done, err)
+		requests[i].reportUnlessTransient(err == nil && !done, err)
 	})
 }
 

@@ -1,12 +1,14 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
@@ -198,6 +200,11 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 		a.position.countNewCheckpointLocked()
 	}
 	a.calls.noteCheckpointLocked(cp)
+}
+
+// retryTransient repeats a command of the activation during an election. Ending the activation would forget its failed attempts.
+func (a *activation) retryTransient(ctx context.Context, command func() error) error {
+	return mongox.RetryTransient(ctx, cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), command)
 }
 
 const writeTimeoutWhenStopping = time.Second

@@ -106,7 +106,7 @@ func (a *activation) commitOutcome(o outcome) error {
 		if err != nil {
 			return err
 		}
-		err = a.commitShrinkingIfTooLarge(ctx, &r, ch)
+		err = a.retryTransient(ctx, func() error { return a.commitShrinkingIfTooLarge(ctx, &r, ch) })
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/runlog"
 )
 
@@ -55,7 +56,11 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	}
 	a := v.activation
 	now, began := a.now(), time.Now()
-	state, err := a.leases.CheckRun(a.ctx, v.run)
+	var state hook.RunState
+	err := a.retryTransient(a.ctx, func() (err error) {
+		state, err = a.leases.CheckRun(a.ctx, v.run)
+		return err
+	})
 	if err == nil && state.HasChanged {
 		err = v.reloadLocked(a.ctx)
 	}
@@ -75,7 +80,7 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 func (v *runView) reloadLocked(ctx context.Context) error {
 	a := v.activation
 	r := new(run)
-	switch err := a.runs.Load(ctx, a.initial.ID, r); {
+	switch err := a.retryTransient(ctx, func() error { return a.runs.Load(ctx, a.initial.ID, r) }); {
 	case errors.Is(err, mongostore.ErrNotFound):
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
@@ -122,7 +127,7 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 		if r.recordNoWaitingStepBegan(a.event.Attempt); v.mayHaveResetCrashCount {
 			r.recordNoWaitingStepBegan(1)
 		}
-		err = a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount)
+		err = a.retryTransient(a.ctx, func() error { return a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount) })
 		if a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err); err == nil {
 			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
 			a.waiters.notify(&r)

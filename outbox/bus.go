@@ -20,8 +20,8 @@ import (
 // unless the field says otherwise.
 type BusConfig struct {
 	// LeaseFor is how long a lease lasts without renewal, and thus how long a crashed process delays its
-	// deliveries. The bus renews a lease every LeaseFor/4. The clocks of different processes may differ by up
-	// to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
+	// deliveries. The bus renews a lease at least every LeaseFor/4, as a relay does. The clocks of different processes may
+	// differ by up to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration
@@ -89,6 +89,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{}, pollRequests: make(chan struct{}, 1),
 	}
 	b.deliveryOutcomeBatcher.Send, b.deliveryOutcomeBatcher.MaxBatch = b.sendFinishBatch, maxFinishBatchSize
+	b.deliveryOutcomeBatcher.OverdueAfter = func() time.Duration { return defaultOpTimeout / 4 }
 	return b, nil
 }
 

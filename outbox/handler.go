@@ -102,7 +102,7 @@ func (sub *subscription) IsSharded() bool { return sub.bus.store.routing().IsSha
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	var lost []*Delivery
-	err := retryOutcomeWrite(ctx, defaultOpTimeout, func(ctx context.Context) (err error) {
+	err := retryOutcomeWrite(ctx, sub.bus.cfg.LeaseFor, defaultOpTimeout, func(ctx context.Context) (err error) {
 		lost, err = sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())
 		return err
 	})
@@ -183,7 +183,7 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	detached, release := wait.Detach(ctx)
 	defer release()
 	start := kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes)))
-	return mongox.RetryWhileOverloaded(ctx, func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
+	return mongox.RetryTransient(ctx, sub.bus.cfg.LeaseFor, func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
 }
 
 // callHandler calls the handler. A transactional handler runs in a transaction that also completes the
@@ -241,7 +241,8 @@ func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) e
 		}
 	}
 	if need := sub.opts.Timeout + leaseMarginAfterHandlerTimeout; d.Until.Sub(sub.bus.store.now()) < need {
-		return mongox.RetryWhileOverloaded(ctx, func() error { return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor)) })
+		leaseFor := sub.bus.cfg.LeaseFor
+		return mongox.RetryTransient(ctx, leaseFor, func() error { return sub.bus.store.Extend(ctx, d, max(need, leaseFor)) })
 	}
 	return nil
 }
@@ -287,7 +288,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt, cause)
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
-	if err := retryOutcomeWrite(job.CleanupContext(), defaultOpTimeout, write); err != nil {
+	if err := retryOutcomeWrite(job.CleanupContext(), sub.bus.cfg.LeaseFor, defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)
 		return
 	}
@@ -300,20 +301,21 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 // The attempt does not count. Nothing changes if another worker has already claimed the delivery.
 func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
+	var period time.Duration // a shutdown does not wait for an unavailable server
 	if job.Lost() {
+		period = sub.bus.cfg.LeaseFor
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
 	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
-	_ = retryOutcomeWrite(job.CleanupContext(), leaseReleaseTimeout, func(ctx context.Context) error { // if it fails, the lease expires
+	_ = retryOutcomeWrite(job.CleanupContext(), period, leaseReleaseTimeout, func(ctx context.Context) error { // or else the lease expires
 		_, err := sub.bus.store.writePendingStatus(ctx, []heldLease{{d, d.ref}}, restore)
 		return err
 	})
 }
 
-// retryOutcomeWrite repeats a write that ends leases while the server sheds load, because an expired lease counts as a crash and
-// repeats its handler. The timeout applies to each try.
-func retryOutcomeWrite(ctx context.Context, timeout time.Duration, write func(context.Context) error) error {
-	return mongox.RetryWhileOverloaded(ctx, func() error {
+// retryOutcomeWrite repeats a write that ends leases, as mongox.RetryTransient does. The timeout applies to each try.
+func retryOutcomeWrite(ctx context.Context, period, timeout time.Duration, write func(context.Context) error) error {
+	return mongox.RetryTransient(ctx, period, func() error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		return write(ctx)
@@ -330,7 +332,7 @@ type queuedFinishRequest struct {
 
 // sendFinishBatch completes or dead-letters deliveries in one command, and wakes handlers that this unblocks.
 func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
-	err := retryOutcomeWrite(batch[len(batch)-1].shutdownCtx, defaultOpTimeout, func(ctx context.Context) error {
+	err := retryOutcomeWrite(batch[len(batch)-1].shutdownCtx, b.cfg.LeaseFor, defaultOpTimeout, func(ctx context.Context) error {
 		return b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
 	})
 	var lost *mongostore.LeaseLostError

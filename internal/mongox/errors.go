@@ -106,6 +106,15 @@ func IsOutcomeUnknown(err error) bool {
 	return !errors.As(err, &marshal) && !errors.As(err, &argument)
 }
 
+// IsTransient reports whether err stems from an election, a timeout or the network, so that the same command may succeed later.
+func IsTransient(err error) bool {
+	if err == nil || errors.Is(err, mongo.ErrClientDisconnected) || IsWriteConcernUnsatisfiable(err) {
+		return false
+	}
+	return IsNotSent(err) || mongo.IsTimeout(err) || mongo.IsNetworkError(err) || HasCode(err, unknownOutcomeCodes...) ||
+		errors.As(err, new(topology.ConnectionError)) || errors.As(err, new(*sharding.UnconfirmedError))
+}
+
 // WithoutRejectedWrites removes from a bulk write's error the writes that the server has definitely rejected. The
 // remaining error applies to the whole command, so it can be returned to every caller that had a write in the command.
 func WithoutRejectedWrites(err error) error {

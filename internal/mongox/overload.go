@@ -68,12 +68,19 @@ func (b *Backoff) Wait(ctx context.Context, err error, usual time.Duration) bool
 
 // RetryWhileOverloaded calls send, which must be idempotent, again after each overload or cleared pool, until ctx is done.
 func RetryWhileOverloaded(ctx context.Context, send func() error) error {
+	return RetryTransient(ctx, 0, send)
+}
+
+// RetryTransient is like RetryWhileOverloaded, but during the given period it also retries after any other transient error. A worker passes
+// the duration of its lease, because work whose outcome is not stored is repeated, and counts as a crash.
+func RetryTransient(ctx context.Context, period time.Duration, send func() error) error {
 	var backoff Backoff
-	for {
+	for began := time.Now(); ; {
 		err := send()
 		// A shed handshake or heartbeat makes the driver clear its pool, which fails the waiting commands without wrapping the cause.
 		isPoolCleared := errors.As(err, new(driver.RetryablePoolError))
-		if !IsOverloaded(err) && !isPoolCleared || !backoff.Wait(ctx, err, minOverloadDelay) {
+		mayRetry := IsOverloaded(err) || isPoolCleared || IsTransient(err) && time.Since(began) < period
+		if !mayRetry || !backoff.Wait(ctx, err, minOverloadDelay) {
 			return err
 		}
 	}

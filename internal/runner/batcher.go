@@ -2,6 +2,7 @@ package runner
 
 import (
 	"sync"
+	"time"
 
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -9,8 +10,10 @@ import (
 // Batcher groups items into batches without blocking the caller. Items added while a batch is in flight go
 // into the next batch.
 type Batcher[T any] struct {
-	// Send is called with each non-empty batch, never concurrently.
+	// Send is called with each non-empty batch.
 	Send func(batch []T)
+	// OverdueAfter returns how long the next batch waits for a call of Send. Without that bound, the retries of one item would delay all.
+	OverdueAfter func() time.Duration
 	// MaxBatch is the maximum number of items in a batch.
 	MaxBatch int
 	// AwaitsBursts delays each batch briefly, so that goroutines that are about to call Add can still join it.
@@ -34,7 +37,15 @@ func (c *Batcher[T]) Add(item T) {
 
 func (c *Batcher[T]) sendLoop() {
 	for batch := c.takeBatch(); len(batch) > 0; batch = c.takeBatch() {
-		c.Send(batch)
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			c.Send(batch)
+		}()
+		select {
+		case <-ended:
+		case <-time.After(c.OverdueAfter()):
+		}
 	}
 }
 
