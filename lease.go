@@ -53,6 +53,7 @@ type Lease struct {
 	previousLeaseExpired     bool      // an earlier lease on the execution expired, whether or not that counted as a crash
 	handlerNotYetStarted     bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
+	postponements            int       // earlier handler calls that were postponed, and so do not count as attempts
 	finalAttemptEntryID      string    // see document.Lease.FinalID
 
 	hasSeparateTimerBackoff bool // timers have their own attempt count and retry time, so a failed event does not delay them
@@ -78,7 +79,7 @@ func (s *Store) newLease(id string, doc bson.Raw, stored document.Lease, work do
 	l = &Lease{
 		ExecutionID: id, Token: stored.Token, Until: document.Time(stored.Until), Attempt: max(stored.Attempts, 1),
 		hasMoreDueEntries: work.More, hasSeparateTimerBackoff: work.Split, hadNoTimersAtClaim: work.NoTimers || !s.documentRules.Relayed.Has(document.Timers),
-		hasAllTimers: work.AllTimersDue, observed: work.Observed, finalAttemptEntryID: stored.FinalID,
+		hasAllTimers: work.AllTimersDue, observed: work.Observed, finalAttemptEntryID: stored.FinalID, postponements: stored.Postponed,
 		consecutiveCrashes: stored.Crashes, previousLeaseExpired: stored.Crashed, handlerNotYetStarted: stored.Queued, claimsWithoutHandlerCall: stored.Excused,
 	}
 	l.DefinitionID, _ = rawbson.OptionalString(doc.Lookup("definition_id"))

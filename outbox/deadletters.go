@@ -88,7 +88,7 @@ func (s *Store) requeueBatch(ctx context.Context, batch []storedDelivery) (int, 
 			"waiting_lane", either(kv("$concat", bson.A{"$handler", ":", "$key"}), remove),
 			"suspect_since", either(now, remove),
 		)),
-		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "failing_since", "stuck_at"}),
+		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "postponed", "failing_since", "stuck_at"}),
 	}
 	steps := make([][]deliveryRef, len(batch)) // step n has the n-th delivery of each queue, because one statement writes in any order
 	countByQueue, handlers := map[string]int{}, map[string]bool{}

@@ -61,6 +61,7 @@ type Delivery struct {
 
 	handlerCallCount   int       // handler calls started by the bus
 	consecutiveCrashes int       // how many handler calls in a row ended without a result, as in a process crash; stored as "deaths"
+	postponements      int       // handler calls that were postponed; handlerCallCount does not include them
 	failingSince       time.Time // when the handler first returned an error; zero if it never has
 }
 
@@ -90,7 +91,7 @@ const (
 type storedDelivery struct {
 	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, keyQueueName string
 
-	sequence                                                     int64
+	sequence, postponements                                      int64
 	attempts, requeueCount, handlerCallCount, consecutiveCrashes int64
 	failingSince, stuckSince                                     time.Time
 	availableAt, dueAt                                           time.Time
@@ -114,6 +115,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
 	if d.attempts > 1 { // on a first attempt, ignore the failure history: Requeue in earlier versions left old values in it
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
+		d.postponements, _ = doc.Lookup("postponed").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
 	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // read stuck_at only if an attempt has failed; otherwise it may be left over from before a requeue
@@ -152,6 +154,7 @@ func (d storedDelivery) toDelivery() *Delivery {
 		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.orderingKey, NotBefore: d.availableAt},
 		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, keyQueueName: keyQueueName(d.handlerID, d.orderingKey),
 		handlerCallCount: int(d.handlerCallCount), consecutiveCrashes: int(d.consecutiveCrashes), failingSince: d.failingSince,
+		postponements: int(d.postponements),
 	}
 	if d.status == statusProcessing {
 		out.Until, out.ClaimedAt = d.dueAt, claimTimeOf(d.leaseToken)

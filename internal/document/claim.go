@@ -171,6 +171,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 		e("attempts", cond("$$tried", op("$add", bson.A{"$lease.attempts", 1}), 1)), e("head", head),
 		e("since", cond("$$tried", "$lease.since", removeField)), e("deaths", crashCountExpr), e("excused", cond("$$tried", expiriesAwaitingWorkerCountExpr, removeField)),
 		e("stuck", cond("$$tried", stuckSinceExpr(now), removeField)), e("cause", cond("$$tried", "$lease.cause", removeField)),
+		e("postponed", cond("$$tried", "$lease.postponed", removeField)),
 	}
 	if !claim.Relay {
 		return lease

@@ -24,6 +24,7 @@ type Lease struct {
 	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
 	Queued       bool    // the lease may be waiting for a worker, so its expiry does not count as a crash
 	Excused      int     // attempts whose lease expired while waiting for a worker; they do not count as crashes
+	Postponed    int     // handler calls that were postponed; Attempts does not include them
 	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
 	Head         string  // ID of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
@@ -52,6 +53,8 @@ func readLease(lease bson.RawValue) (l Lease) {
 	deaths, crashed := rawbson.WholeNumber(rawbson.Field(lease, "deaths"))
 	excused, _ := rawbson.WholeNumber(rawbson.Field(lease, "excused"))
 	l.Attempts, l.Crashes, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
+	postponed, _ := rawbson.WholeNumber(rawbson.Field(lease, "postponed"))
+	l.Postponed = int(max(postponed, 0))
 	l.Queued, _ = rawbson.Field(lease, "queued").BooleanOK()
 	l.FailingSince, l.HasFailed = ReadSeconds(rawbson.Field(lease, "since"))
 	l.Head, _ = rawbson.OptionalString(rawbson.Field(lease, "head"))

@@ -21,6 +21,7 @@ func dropOptionalLeaseFieldsStage(size LeaseSize) bson.D {
 	set := append(bson.D{e("stuck_at", removeField)}, removeDefaultValuedFields...)
 	if size == CompactLease {
 		lease = append(lease, e("attempts", "$lease.attempts"), e("since", "$lease.since"), e("deaths", "$lease.deaths"))
+		lease = append(lease, e("postponed", "$lease.postponed"))
 	} else {
 		set = append(set, e("updated_at", removeField))
 	}

@@ -61,11 +61,12 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 func (r *Rules) ReleasedLease(now float64) bson.D {
 	// If this holder has started nothing, lease.final is that of an earlier one.
 	hasCrashedFinalAttempt := and(leaseWasWaitingForWorkerExpr, not(isUnset("$lease.final")))
-	return cond(and(r.firstEntryWasAttemptedExpr(), compare("$lease.attempts", "$gt", 1)),
+	return cond(and(r.firstEntryWasAttemptedExpr(), or(compare("$lease.attempts", "$gt", 1), not(isUnset("$lease.postponed")))),
 		bson.D{
 			e("until", now), e("attempts", op("$subtract", bson.A{"$lease.attempts", 1})), e("head", "$lease.head"),
 			e("since", "$lease.since"), e("deaths", "$lease.deaths"), e("stuck", "$lease.stuck"), e("cause", "$lease.cause"),
 			e("excused", "$lease.excused"), e("final", cond(hasCrashedFinalAttempt, "$lease.final", removeField)),
+			e("postponed", "$lease.postponed"),
 		},
 		cond(hasCrashedFinalAttempt, bson.D{e("until", now), e("final", "$lease.final")}, NoLease))
 }
@@ -85,6 +86,7 @@ func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.
 		e("attempts", cond("$$tried", "$lease.attempts", 1)), e("excused", cond("$$tried", "$lease.excused", removeField)),
 		e("since", op("$min", bson.A{cond("$$tried", timeOrNullExpr("$lease.since"), nil), now})),
 		e("stuck", op("$min", bson.A{cond("$$tried", timeOrNullExpr("$lease.stuck"), nil), now})),
+		e("postponed", cond("$$tried", "$lease.postponed", removeField)),
 	})
 	return op("$mergeObjects", bson.A{
 		bson.D{e("until", until), e("attempts", 0), e("head", r.nextEntryToDeliverIDExpr()), e("cause", literal(cause))},
@@ -93,10 +95,12 @@ func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.
 }
 
 // PostponedLease returns an expression for a RetryLease that has the attempt and crash counts from before the attempt.
+// It counts the postponement instead.
 func (r *Rules) PostponedLease(retryLease any) bson.D {
 	return letExpr("retry", retryLease, mergeObjects("$$retry", bson.D{
 		e("attempts", op("$max", bson.A{0, op("$subtract", bson.A{"$$retry.attempts", 1})})),
 		e("deaths", cond(r.firstEntryWasAttemptedExpr(), "$lease.deaths", removeField)),
+		e("postponed", conditionalIncrementExpr("$$retry.postponed", compare("$$retry.attempts", "$gt", 0))),
 	}))
 }
 

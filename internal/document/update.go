@@ -248,7 +248,9 @@ func (c *Commit) restartsAttemptCount() bool {
 }
 
 // attemptHistoryFields are the lease fields that identify the entry being delivered and describe its earlier attempts.
-var attemptHistoryFields = []string{"lease.head", "lease.deaths", "lease.excused", "lease.since", "lease.stuck", "lease.cause"}
+var attemptHistoryFields = []string{
+	"lease.head", "lease.deaths", "lease.excused", "lease.postponed", "lease.since", "lease.stuck", "lease.cause",
+}
 
 func (c *Commit) appendUnsetTimers(dst []byte) []byte {
 	for _, t := range c.Timers {
