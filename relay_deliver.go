@@ -125,10 +125,11 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		p.deliveredUnackedKeys = append(p.deliveredUnackedKeys, d.Key)
 	}
 	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
-	attempts := 1
+	attempts, postponements := 1, 0
 	if index == 0 {
-		attempts += l.earlierAttemptsThatRanHandler()
+		attempts, postponements = 1+l.earlierAttemptsThatRanHandler(), l.postponements
 	}
+	err = runner.LimitPostponements(&postponements, err) // scheduleRetry lets the server raise the stored count
 	switch {
 	case err == nil:
 		p.deliveredCount++

@@ -277,7 +277,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	crashes := 0
+	crashes, cause := 0, runner.LimitPostponements(&d.postponements, cause)
 	if runner.IsPostponed(cause) { // keep the crashes, because the lock may be that of this delivery's crashed transaction
 		d.handlerCallCount, crashes = d.handlerCallCount-1, d.consecutiveCrashes-1
 	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
@@ -285,8 +285,11 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 		return
 	}
 	defer job.Done()
-	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt, cause)
+	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt-d.postponements, cause)
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
+	if d.postponements > 0 {
+		failing = append(failing, kv("postponed", int64(d.postponements))...)
+	}
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
 	if err := retryOutcomeWrite(job.CleanupContext(), sub.bus.cfg.LeaseFor, defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)

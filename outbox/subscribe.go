@@ -47,7 +47,8 @@ type SubscribeOptions struct {
 	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with
 	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side
 	// effects must go through ctx. After 2 s of write conflicts, the bus frees the worker and retries the
-	// delivery 5 s later, which does not count toward MaxAttempts.
+	// delivery 5 s later. The first 20 such postponements of a delivery do not count toward MaxAttempts. Each
+	// later one is a failed attempt with a backoff of at least 5 s.
 	//
 	// Stuck lists the postponed delivery, and its Attempt still increases. The bus frees the worker earlier if Timeout
 	// is near, and treats a server that sheds load like a conflict. Shorter conflicts use up part of Timeout, and a

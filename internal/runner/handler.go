@@ -28,6 +28,7 @@ func (e *permanentError) Unwrap() error { return e.cause }
 func RetryAfter(d time.Duration, err error) error { return &retryAfterError{delay: d, cause: err} }
 
 // Postpone is like RetryAfter, but the attempt does not count, because only a lock or an overloaded server has made it fail.
+// Pass the error through LimitPostponements before acting on it.
 func Postpone(d time.Duration, err error) error {
 	return &retryAfterError{delay: d, cause: err, isPostponed: true}
 }
@@ -38,10 +39,29 @@ func IsPostponed(err error) bool {
 	return errors.As(err, &retry) && retry.isPostponed
 }
 
+// maxPostponements outlasts the locks of an abandoned transaction: those last up to 90 s, and each postponement at least 5 s. A limit on
+// time would also be used up by an earlier error's backoff, a pause or an outage, after which one such lock could fail the work.
+const maxPostponements = 20
+
+// LimitPostponements adds one to count, which the caller stores with the work, if err postpones that work. Once count has reached its
+// limit, it instead returns err as a failed attempt, whose backoff is at least as long as the postponement.
+func LimitPostponements(count *int, err error) error {
+	var retry *retryAfterError
+	if !errors.As(err, &retry) || !retry.isPostponed {
+		return err
+	}
+	if *count >= maxPostponements {
+		return &retryAfterError{delay: retry.delay, cause: err, allowsLongerBackoff: true}
+	}
+	*count++
+	return err
+}
+
 type retryAfterError struct {
-	isPostponed bool
-	delay       time.Duration
-	cause       error
+	isPostponed         bool
+	allowsLongerBackoff bool
+	delay               time.Duration
+	cause               error
 }
 
 func (e *retryAfterError) Error() string {

@@ -70,13 +70,13 @@ const maxRetryDelay = 365 * 24 * time.Hour
 // RetryAfter, its duration is used. Otherwise Delay calls Backoff, which may be user code. The result is
 // between 0 and one year.
 func (p RetryPolicy) Delay(logger *slog.Logger, attempt int, err error) time.Duration {
-	var retryAfter *retryAfterError
-	if errors.As(err, &retryAfter) {
+	retryAfter := new(retryAfterError)
+	if errors.As(err, &retryAfter) && !retryAfter.allowsLongerBackoff {
 		return min(max(retryAfter.delay, 0), maxRetryDelay)
 	}
 	delay := fullJitterBackoff(attempt, time.Minute)
 	CallGuarded(logger, "Backoff", func() { delay = p.Backoff(max(attempt, 1)) })
-	return min(max(delay, 0), maxRetryDelay)
+	return min(max(delay, retryAfter.delay), maxRetryDelay)
 }
 
 // fullJitterBackoff returns a random delay up to a ceiling that doubles with each attempt, from 200 ms to
