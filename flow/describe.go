@@ -119,7 +119,7 @@ type Pending struct {
 	// if the run or any of its steps waits for a slot. It is "start" for StartOptions.At, "deadline" for StartOptions.Timeout,
 	// and "select <name>: signal <name>" for a source of Select. Error is the text of the last failure, and empty for a wait.
 	Name, Error string
-	// Attempts is the number of failed attempts, and 0 for a wait.
+	// Attempts is the number of failed attempts, and 0 for a wait. A postponement of a Transaction sets Error, but does not count.
 	Attempts int
 	// Since is when the call was first reached. Until is the deadline of a wait or the time of the next attempt,
 	// or zero if there is none.

@@ -82,7 +82,7 @@ type Engine struct {
 	cfg                mongostore.Config
 	log                *slog.Logger // Config.Logger, with repeated messages rate-limited
 	relay              *mongostore.Relay
-	transactions       *outbox.Store // used only for its Transaction method; it has no collections
+	transactions       *outbox.Store // used only to run transactions; it has no collections
 	waiters            runWaiters
 	loadsByRunID       sync.Map // the polls of Ask that are in flight
 	streams            *runlog.Streams

@@ -52,8 +52,10 @@ func (p *replayPosition) unreachedCountLocked() int {
 	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
 }
 
-// hasAttempt reports whether a step without a checkpoint has a failed or an interrupted attempt.
-func hasAttempt(call callState) bool { return call.Attempts > 0 || call.Interrupted }
+// hasAttempt reports whether a step without a checkpoint has a failed, a postponed or an interrupted attempt.
+func hasAttempt(call callState) bool {
+	return call.Attempts > 0 || call.Postponed > 0 || call.Interrupted
+}
 
 // mustFinishBeforeCancel reports whether a cancelled run must retry the step: an attempt has no outcome, or failed with IgnoreCancel set.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }

@@ -81,7 +81,7 @@ func (r *run) waitsForSignal(name string) bool {
 
 func (r *run) endBackoffs(isAffected func(name string) bool) {
 	for name, call := range r.Calls {
-		if call.Attempts > 0 && isAffected(name) {
+		if (call.Attempts > 0 || call.Postponed > 0) && isAffected(name) {
 			call.Until = time.Time{}
 			r.Calls[name] = call
 		}
@@ -125,7 +125,7 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	earliest := wait.EarlierDeadline(r.nextSignalDecodeRetry(now), r.pendingDeadline())
 	for _, call := range pending {
 		names = append(names, call.Name)
-		if call.Attempts > 0 {
+		if call.Attempts > 0 || r.Calls[call.Name].Postponed > 0 {
 			r.Status, r.Outcome = runformat.Retrying, call.Error
 		}
 		earliest = wait.EarlierDeadline(earliest, call.Until)

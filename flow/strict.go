@@ -14,7 +14,8 @@ import (
 // This file compares a run's stored calls with those of its function, for Options.Strict and CheckReplay.
 
 // HasCall reports whether the run has stored the call with the given name. A stored call is a checkpoint, a wait that the run has
-// reached, or a step with a failed or interrupted attempt. HasCall lets changed code keep a call for only the runs that have made it.
+// reached, or a step with a failed, postponed or interrupted attempt. HasCall lets changed code keep a call for only the runs that
+// have made it.
 //
 // name is as in Checkpoint.Name, such as "step pay", "sleep month", "signal shipped#1" or "start " and a child's ID. "step pay" and
 // "action pay" mean the same. Any other kind of name blocks the run.

@@ -158,6 +158,7 @@ type CallState struct {
 	Since       time.Time `json:"since,omitzero"`
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
 	Attempts    int       `json:"attempts,omitempty"`
+	Postponed   int       `json:"postponed,omitempty"` // tries that a lasting conflict has ended; Attempts does not include them
 	Error       string    `json:"error,omitempty"`
 	FailedAt    time.Time `json:"failed_at,omitzero"` // the end of the first failed attempt
 	Signal      string    `json:"signal,omitempty"`

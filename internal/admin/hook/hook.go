@@ -27,6 +27,9 @@ func Lookup[Store, Runner, Queries any]() Provider[Store, Runner, Queries] {
 	return providersByType[reflect.TypeFor[Provider[Store, Runner, Queries]]()].(Provider[Store, Runner, Queries])
 }
 
+// WorkerTransaction is like outbox.Store.Transaction, but returns an error of runner.Postpone if a conflict or an overload lasts.
+type WorkerTransaction func(ctx context.Context, fn func(context.Context) error) error
+
 type keepSettingsKey struct{}
 
 // KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config. It is for tools,
