@@ -74,8 +74,9 @@ func (b *Bus) subscribersOf(typ string) []string {
 // The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
 // type, key or payload differs from that of a stored event with the same ID, regardless of
 // Config.StrictAppend. After 2 s of write conflicts, it returns an error that frees the relay's worker. The relay
-// retries the entry 5 s later, and does not count the conflict toward MaxAttempts. Stuck lists the entry meanwhile.
-// The same applies to load shedding, and happens earlier if ctx's deadline is near.
+// retries the entry 5 s later, and Stuck lists the entry meanwhile. The same applies to load shedding, and happens earlier
+// if ctx's deadline is near. The first 20 such postponements of an entry do not count toward MaxAttempts. Each later one is a
+// failed attempt with a backoff of at least 5 s.
 //
 // Write conflicts use up part of RelayConfig.HandlerTimeout, and a timeout is a failed attempt.
 //

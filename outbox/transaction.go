@@ -65,8 +65,8 @@ const (
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
 //
-// A handler that calls Transaction itself occupies its worker for as long as write conflicts last. So does a workflow that calls
-// flow.Transaction. In contrast, a Transactional handler or Bus.Forward frees its worker after 2 s of conflicts.
+// A handler that calls Transaction itself occupies its worker for as long as write conflicts last. So does a workflow's step or action.
+// In contrast, a Transactional handler, Bus.Forward or flow.Transaction frees its worker after 2 s of conflicts.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
 	return s.joinOrTransact(ctx, txnRetries{store: s}, fn)
 }
