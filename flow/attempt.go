@@ -86,16 +86,24 @@ func mayStemFromShutdown(err error) bool {
 		strings.Contains(err.Error(), context.Canceled.Error()) || strings.Contains(err.Error(), runner.ErrStopped.Error())
 }
 
-// recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil.
+// recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil. A postponed attempt
+// has a backoff too, but does not count.
 func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	a, s := c.activation, try.step
-	s.state.Attempts, s.state.Error, s.state.Interrupted = try.number, toStorableText(err.Error()), false
-	s.state.MustFinish = s.IgnoreCancel
-	a.attempts.noteFailure(s)
-	if try.isFinalFailure(err) {
+	s.state.Error, s.state.Interrupted, s.state.MustFinish = toStorableText(err.Error()), false, s.IgnoreCancel
+	ownErr := runner.LimitPostponements(&s.state.Postponed, try.err) // the interceptor's error may hide a postponement
+	isCounted := !runner.IsPostponed(ownErr)
+	if isCounted {
+		s.state.Attempts = try.number
+		a.attempts.noteFailure(s)
+	}
+	if isCounted && try.isFinalFailure(err) {
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: s.state.Error, Attempts: try.number}
 		cp.StreamAttempt, cp.Role = try.streamAttemptID, s.role
 		return c.storeOrQueueCheckpoint(s, c.stampCheckpoint(cp, s.state.Since))
+	}
+	if runner.IsPostponed(try.err) {
+		err = ownErr
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried",

@@ -121,9 +121,13 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 
 // Transaction is a Step whose writes are applied exactly once, because they commit in one transaction with its
 // checkpoint. fn must pass its ctx to each call, use the store's client, and return every server error. It may run
-// again after a write conflict, which does not count as an attempt. In other respects the transaction behaves like
-// outbox.Store.Transaction. Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks
-// the run. A standalone server has no transactions, and also blocks the run.
+// again after a write conflict. In other respects the transaction behaves like outbox.Store.Transaction. Keep slow work out
+// of fn: the server aborts a transaction after 60 s by default, which blocks the run. A standalone server has no transactions,
+// and also blocks the run.
+//
+// After 2 s of write conflicts or load shedding, in real time, the engine postpones the step by 5 s. It does so earlier if Timeout is near.
+// The run frees its worker unless another branch is working, and Describe shows the error in Pending. The first 20 postponements of a
+// step do not count as attempts, although Options.Interceptor sees them. Each later one is a failed attempt with a backoff of at least 5 s.
 //
 // The branches of one run have at most about maxPoolSize transactions in flight, so that the run can still renew its lease.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {

@@ -10,10 +10,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/outbox"
 )
+
+var workerTransactionOf = hook.Lookup[outbox.Store, outbox.Bus, hook.WorkerTransaction]().OfStore
 
 // maxUnexplainedAborts limits the retries of a transaction that the server has aborted although the step's function
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
@@ -48,7 +52,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	var cp *checkpoint
 	var fnErr, insertErr error
 	aborts, known := 0, a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
-	err := a.transactions.Transaction(ctx, func(ctx context.Context) error {
+	err := workerTransactionOf(a.transactions)(ctx, func(ctx context.Context) error {
 		// If cp is set, the function succeeded in the previous try. Count that try if the insert of cp found the transaction aborted, or if the
 		// commit failed. Such retries need a limit, because a function that swallows a server error causes them forever.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
@@ -75,6 +79,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
 		t.wasAbortedAsObsolete = true
 		return nil
+	case runner.IsPostponed(err): // the caller retries the step after a delay, during which the run needs no worker
 	case timedOut, fnErr != nil && !isTransient(fnErr): // the step itself has failed, so the caller counts an ordinary failed attempt
 	case errors.Is(err, outbox.ErrNoTransactions):
 		t.errEndingActivation = bugf("step %q: Transaction needs a replica set or a sharded cluster", t.name)

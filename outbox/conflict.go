@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/execstore/mongostore/internal/admin/hook"
 	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 )
@@ -17,12 +18,20 @@ import (
 const (
 	// lastingConflictThreshold is how long a transaction conflicts before it logs a warning, and frees its worker if it has one.
 	lastingConflictThreshold = 2 * time.Second
-	// lastingConflictRetryDelay leaves a freed worker time for other work.
+	// lastingConflictRetryDelay leaves a freed worker time for other work. The limit of runner.LimitPostponements depends on it.
 	lastingConflictRetryDelay = 5 * time.Second
 
 	maxContendedDelay = 5 * time.Second
 	maxContendedTry   = 250 * time.Millisecond // a longer try has probably spent its time in the callback, without a lock
 )
+
+func init() {
+	hook.Register(hook.Provider[Store, Bus, hook.WorkerTransaction]{OfStore: func(s *Store) hook.WorkerTransaction {
+		return func(ctx context.Context, fn func(context.Context) error) error {
+			return s.joinOrTransact(ctx, txnRetries{store: s, holdsWorker: true}, fn)
+		}
+	}})
+}
 
 func isWriteConflict(err error) bool { return mongox.HasCode(err, mongox.CodeWriteConflict) }
 
@@ -35,7 +44,7 @@ func conflictBackoff(try int) time.Duration {
 // txnRetries decides when to retry one transaction.
 type txnRetries struct {
 	store       *Store
-	holdsWorker bool // the transaction delivers an entry for a relay or a bus
+	holdsWorker bool // the transaction occupies a worker of a relay, a bus or an engine
 
 	tries         int
 	overload      mongox.Backoff
