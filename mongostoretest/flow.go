@@ -64,6 +64,8 @@ func formatRun(run *flow.Description) string {
 			fmt.Fprintf(&b, "\n  %s, waiting for a slot since %s", call.Name, formatTime(call.Since))
 		case call.Attempts > 0:
 			fmt.Fprintf(&b, "\n  %s, tried %s, next at %s: %s", call.Name, formatAttemptCount(call.Attempts), formatTime(call.Until), joinLines(call.Error))
+		case call.Error != "":
+			fmt.Fprintf(&b, "\n  %s, postponed until %s: %s", call.Name, formatTime(call.Until), joinLines(call.Error))
 		case call.Until.IsZero():
 			fmt.Fprintf(&b, "\n  %s, without a timeout", call.Name)
 		default:

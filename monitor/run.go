@@ -216,7 +216,7 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signal
 		switch {
 		case call.Name == runformat.BlockedCall:
 			p.Blocked = &row
-		case call.Attempts > 0:
+		case call.Attempts > 0 || call.Error != "":
 			failing = append(failing, row)
 		default:
 			waiting = append(waiting, row)

@@ -188,7 +188,7 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	}
 	if p := call.pending; p != nil {
 		row.Outcome, row.Class, row.Attempts = "waiting", "open", p.Attempts
-		if p.Attempts > 0 {
+		if p.Attempts > 0 || p.Error != "" { // a postponed step has an error, but no attempt
 			row.Outcome, row.Class, row.Error = "retrying", "open bad", p.Error
 		}
 		return row

@@ -20,6 +20,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -277,4 +278,16 @@ func TestValuesOfACustomCodecCanBeRedacted(t *testing.T) {
 		require.NotContains(t, body, base64.StdEncoding.EncodeToString([]byte(`"secret"`)), address)
 		require.Equal(t, 3, strings.Count(body, "8 bytes, encoded by Config.Codec"), address)
 	}
+}
+
+func TestRunPageShowsAPostponedStepAsARetry(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant of TestRunPage")
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
+		return nil, runs.Step(c, "book", 0, nil, runner.Postpone(time.Minute, errors.New("WriteConflict")))
+	})
+	text := visibleText(t, monitor.New(runs.Engine.Store(), monitor.Options{}), runURL("r"))
+	require.Regexp(t, `step book: postponed, first tried .* The next attempt is in 1 min.* WriteConflict`, text)
+	require.Contains(t, text, "step book retrying")
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/shardkey"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
@@ -203,4 +205,16 @@ func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
 	requireHints(exitOK)
 	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{})
 	require.Empty(t, s.requireRun(t, "list", exitOK).err)
+}
+
+func TestShowDescribesAPostponedStepAsARetry(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant of TestInspectRuns")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	book := func(context.Context) error { return runner.Postpone(time.Minute, errors.New("WriteConflict")) }
+	w := flow.Register(s.engine, "booking", func(c *flow.Context, _ int) (int, error) { return 0, flow.Do(c, "book", book) })
+	_, err := w.Start(t.Context(), "r", 0)
+	require.NoError(t, err)
+	s.drain(t)
+	s.requireRun(t, "show -flow r", exitOK, "step book  postponed for 0s, retry in 1m\n    WriteConflict")
 }

@@ -322,6 +322,8 @@ func (c pendingCall) summary(a *app) string {
 	words, next := []string{"waiting for " + a.formatAge(c.Since)}, "deadline"
 	if c.Attempts > 0 {
 		words[0], next = pluralize(c.Attempts, "attempt", "attempts")+" in "+a.formatAge(c.Since), "retry"
+	} else if c.Error != "" {
+		words[0], next = "postponed for "+a.formatAge(c.Since), "retry"
 	}
 	if now := a.now(); c.Until.After(now) {
 		words = append(words, next+" in "+formatDuration(c.Until.Sub(now)))
