@@ -70,6 +70,10 @@ func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 
 // findOneForCaller is like findOne, but reads through readerByID, because the result is returned to the user.
 func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
+	return mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) { return s.tryFindOneForCaller(ctx, filter, fields) })
+}
+
+func (s *Store) tryFindOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	reader, err := s.readerByID(ctx)
@@ -81,9 +85,11 @@ func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
 func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	ctx, cancel := s.withOpTimeout(ctx)
-	defer cancel()
-	return findOneWithRetry(ctx, s.executions.Collection, filter, fields)
+	return mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) {
+		ctx, cancel := s.withOpTimeout(ctx)
+		defer cancel()
+		return findOneWithRetry(ctx, s.executions.Collection, filter, fields)
+	})
 }
 
 // findOneWithRetry retries a failed read once outside a transaction, even if the client has retryable reads disabled.
@@ -112,19 +118,22 @@ func (s *Store) updateWithRetry(ctx context.Context, filter bson.D, update any) 
 	return matched, err
 }
 
-// updateAndResendOnce is like updateWithRetry, and also reports whether it has sent the update twice.
+// updateAndResendOnce is like updateWithRetry, and also reports whether it has sent the update more than once.
 func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update any) (matched int64, resent bool, err error) {
-	for ; ; resent = true {
-		opCtx, cancel := s.withOpTimeout(ctx)
-		res, err := s.executions.UpdateOne(opCtx, filter, update)
-		cancel()
-		if err == nil {
-			return res.MatchedCount, resent, nil
-		}
+	var res *mongo.UpdateResult
+	send := func(ctx context.Context) error {
+		resent = resent || writeMayHaveApplied(err) // an earlier try that was never sent does not count
+		ctx, cancel := s.withOpTimeout(ctx)
+		defer cancel()
+		res, err = s.executions.UpdateOne(ctx, filter, update)
+		return err
+	}
+	for mongox.Retry(ctx, send) != nil {
 		if resent || !writeMayHaveApplied(err) || ctx.Err() != nil || !new(mongox.Backoff).Wait(ctx, err, 0) {
 			return 0, resent, err
 		}
 	}
+	return res.MatchedCount, resent, nil
 }
 
 // updateExecutions updates n executions in one command. See sharding.Routing.Updates for build.

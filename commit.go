@@ -136,14 +136,17 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 }
 
 func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
-	a, err := s.prepareCommitAttempt(ctx, h, contents, inTransaction)
-	switch {
-	case err != nil:
-	case inTransaction:
-		err = s.applyCommitInTransaction(ctx, h, a)
-	default:
-		err = s.applyCommitAndHandOver(ctx, h, a)
-	}
+	a, err := mongox.RetryValue(ctx, func(ctx context.Context) (*commitAttempt, error) {
+		a, err := s.prepareCommitAttempt(ctx, h, contents, inTransaction)
+		switch {
+		case err != nil:
+		case inTransaction:
+			err = s.applyCommitInTransaction(ctx, h, a)
+		default:
+			err = s.applyCommitAndHandOver(ctx, h, a)
+		}
+		return a, err
+	})
 	return a, wrapDriverError("commit", h.ID, err)
 }
 
@@ -199,10 +202,13 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 		}
 	}
 	ctx = withoutSession(ctx)
+	_, hasDeadline := ctx.Deadline()
 	var backoff mongox.Backoff
 	for began := time.Now(); ; { // at worst a retry leaves a gap in the numbers
-		err := s.tryAllocateSequenceNumbers(ctx, a, count)
-		if !mongox.IsOverloaded(err) || time.Since(began) > s.cfg.OpTimeout || !backoff.Wait(ctx, err, 0) {
+		err := mongox.Retry(ctx, func(ctx context.Context) error { return s.tryAllocateSequenceNumbers(ctx, a, count) })
+		isCutShort := hasDeadline && mongo.IsTimeout(err) && !mongox.IsNotSent(err) // a shared increment has Config.OpTimeout as its limit
+		mayRetry := isCutShort || mongox.IsOverloaded(err) && time.Since(began) <= s.cfg.OpTimeout
+		if !mayRetry || ctx.Err() != nil || !backoff.Wait(ctx, err, 0) {
 			return err
 		}
 	}

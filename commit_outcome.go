@@ -48,11 +48,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 		// An insert has no filter. If a resend overtook the batch, the batch could later recreate the execution
 		// after its deletion.
 		mayResend := !inFlight || a.OldVersion > 0
-		round, cancel := context.WithTimeout(resolveCtx, timeout)
+		round, cancel := resolveCtx, func() {} // in the end only each command is limited, and that limit grows
+		if timeout > 0 {
+			round, cancel = context.WithTimeout(resolveCtx, timeout)
+		}
 		applied, finalErr, err := s.tryResolveOutcome(round, h, a, mayResend, &seen)
 		cancel()
 		if mongo.IsTimeout(err) && !mongox.IsNotSent(err) { // the server may be slow
-			timeout = min(2*timeout, max(timeout, s.cfg.OpTimeout))
+			if timeout *= 2; timeout > max(s.cfg.OpTimeout, s.cfg.OutcomeTimeout) {
+				timeout = 0
+			}
 		}
 		if applied || finalErr != nil {
 			return s.recheckCommitErrAgainstLateReply(resolveCtx, h, a, firstBatch, finalErr)

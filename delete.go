@@ -45,6 +45,10 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 		return err
 	}
 	s.leaseScopeFor(ctx, id).invalidateCache() // a relay must not deliver cached events of the deleted execution
+	return mongox.Retry(ctx, func(ctx context.Context) error { return s.deleteAndResolveOutcome(ctx, id, version, inTransaction) })
+}
+
+func (s *Store) deleteAndResolveOutcome(ctx context.Context, id string, version int64, inTransaction bool) error {
 	deleted, err := s.deleteAtVersion(ctx, id, version)
 	switch {
 	case err == nil:

@@ -145,7 +145,7 @@ func (f flowSupport) InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook {
 	return *f.purgeHook.Load()
 }
 
-// WithOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
+// WithOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
 func (f flowSupport) WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return f.withOpTimeout(ctx)
 }

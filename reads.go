@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/codec"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 )
 
 // Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists,
@@ -72,7 +73,9 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 			return false, err
 		}
 		if seen = document.HasProcessed(doc, eventID); seen && !inSession {
-			found, err := s.awaitDocumentDurable(withoutSession(ctx), document.HandledFilter(id, eventID), id)
+			found, err := mongox.RetryValue(ctx, func(ctx context.Context) (bool, error) {
+				return s.awaitDocumentDurable(ctx, document.HandledFilter(id, eventID), id)
+			})
 			if err != nil {
 				return false, wrapDriverError("confirm processed event of", id, err)
 			}
@@ -102,7 +105,7 @@ func (s *Store) readExecution(ctx context.Context, request loadRequest) (bson.Ra
 	if err := validateRequiredText("id", request.id); err != nil {
 		return nil, err
 	}
-	doc, err := s.readForLoad(ctx, request)
+	doc, err := mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) { return s.readForLoad(ctx, request) })
 	if doc == nil && err == nil {
 		return nil, &opError{op: "load", executionID: request.id, sentinel: ErrNotFound}
 	}

@@ -37,7 +37,7 @@ func (s *Store) readForLoad(ctx context.Context, request loadRequest) (bson.Raw,
 type loadSender struct{ store *Store }
 
 func (l loadSender) SendOne(ctx context.Context, request loadRequest) (bson.Raw, error) {
-	doc, err := l.store.findOneForCaller(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
+	doc, err := l.store.tryFindOneForCaller(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}

@@ -275,7 +275,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, unregister)() // commits must not wake a relay that is stopping
 	defer r.store.notifier.Listen(ctx, runner.StopLimit(r.cfg.StopTimeout), r.onNotification)()
 	defer r.releaseStrayLeasesAfter(ctx)()
-	return translateAlreadyRunningError(r.runner.Run(ctx))
+	return translateAlreadyRunningError(r.runner.Run(mongox.MarkRetried(ctx)))
 }
 
 // releaseStrayLeasesAfter returns a function for the end of Run. It releases the leases of writes whose outcome stayed

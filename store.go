@@ -168,9 +168,9 @@ func (s *Store) Close(ctx context.Context) error {
 	return wrapDriverError("close", "", s.client.Disconnect(ctx))
 }
 
-// withOpTimeout applies Config.OpTimeout to ctx unless ctx already has a deadline.
+// withOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return wait.WithDefaultTimeout(ctx, s.cfg.OpTimeout)
+	return mongox.WithOpTimeout(ctx, s.cfg.OpTimeout)
 }
 
 // now returns the time of Config.Clock in Unix seconds, as documents store it.

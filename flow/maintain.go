@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/wait"
@@ -24,16 +25,17 @@ func (e *Engine) maintain(ctx context.Context) error {
 		return nil
 	}
 	if e.orphanScanner.NeedsFullScan(now) { // another engine may already have done the weekly scan for orphaned checkpoints
-		if err := e.loadScanProgressAndLimitsMarker(ctx, now); err != nil {
+		if err := mongox.Retry(ctx, func(ctx context.Context) error { return e.loadScanProgressAndLimitsMarker(ctx, now) }); err != nil {
 			return err
 		}
 	}
 	isFirst := e.nextHourlyWork.IsZero()
 	e.nextHourlyWork = now.Add(time.Hour)
+	purge := func(ctx context.Context) error { return e.purge(ctx, now) }
 	if isFirst {
-		return e.purge(ctx, now)
+		return mongox.Retry(ctx, purge)
 	}
-	return errors.Join(e.wakeSchedules(ctx, e.schedules...), e.purge(ctx, now))
+	return errors.Join(e.wakeSchedules(ctx, e.schedules...), mongox.Retry(ctx, purge))
 }
 
 // loadScanProgressAndLimitsMarker reads two documents that the engines of a queue share. One holds the progress of the scan for checkpoints

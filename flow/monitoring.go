@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -27,7 +28,7 @@ func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 
 // tallyFinishedRuns updates the monitor's counts of finished runs. It only logs an error, because no run depends on the counts.
 func (e *Engine) tallyFinishedRuns(ctx context.Context) {
-	if err := e.queries.UpdateTally(ctx); err != nil && ctx.Err() == nil {
+	if err := mongox.Retry(ctx, e.queries.UpdateTally); err != nil && ctx.Err() == nil {
 		e.hasUntalliedRuns.Store(true)
 		e.log.Warn("flow: failed to count the finished runs for the monitor; will retry", "queue", e.name, "error", err)
 	}

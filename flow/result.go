@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -55,6 +56,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	isOver := func(r *run) bool { return r.DefinitionID != h.workflow || runformat.IsFinished(r.Status) }
 	w, unregister := h.engine.waiters.register(h.id, func(r *run) bool { return r.Version >= h.minVersion && isOver(r) })
 	defer unregister()
+	ctx = mongox.MarkRetried(ctx)
 	load := func() (*run, error) {
 		if _, isHere := h.engine.activationsByRunID.Load(h.id); isHere && time.Since(h.createdAt) < maxResultPollInterval {
 			return nil, nil // no need to poll yet: this engine is executing the new run, and will notify w

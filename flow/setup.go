@@ -48,11 +48,11 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 	if e.isSetUp.Load() {
 		return nil
 	}
-	err := e.setUpForExecution(ctx)
-	if err == nil && !e.queries.IsEmpty(ctx) {
+	err := mongox.Retry(ctx, e.setUpForExecution)
+	if err == nil && !e.queries.IsEmpty(mongox.MarkRetried(ctx)) { // after a timeout, buildDeferredIndexes does the rest
 		e.hasDeferredIndexes.Store(true)
 	} else if err == nil {
-		err = e.queries.CreateIndexes(ctx)
+		err = mongox.Retry(ctx, e.queries.CreateIndexes)
 	}
 	err = e.ignoreUnauthorized(err)
 	if err == nil {
@@ -66,7 +66,7 @@ func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 	if !e.hasDeferredIndexes.Load() {
 		return
 	}
-	err := e.ignoreUnauthorized(e.queries.CreateIndexes(ctx))
+	err := e.ignoreUnauthorized(mongox.Retry(ctx, e.queries.CreateIndexes))
 	if e.hasDeferredIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
 		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
 	}

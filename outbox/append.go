@@ -40,6 +40,9 @@ const (
 // Return it from the callback immediately. In a session of your own, Append waits for that abort until ctx is done, for
 // at most 90 s. If the server has not answered by then, the error says that you must abort the transaction.
 //
+// Each command times out after 10 s; see mongostore.Config.OpTimeout. In a session of your own, a deadline of ctx replaces that
+// limit for the writes.
+//
 // The number of round trips does not grow for up to 20,000 events. Larger batches are split, as are those with over 100,000 deliveries that
 // have a key, or 8 MiB of identifiers.
 //
@@ -116,9 +119,10 @@ func countMessagesFittingInBatch(entries []encodedMessage) int {
 func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID, now time.Time) error {
 	txn := txnAttemptFromContext(ctx, s)
 	// While the events are written, find out which new deliveries must wait for older ones with the same key.
-	awaitSnapshot := wait.StartAsync(func() (preAppendSnapshot, error) {
-		return s.readPreAppendSnapshot(withoutSession(ctx), entries, txn == nil)
-	})
+	read := func(ctx context.Context) (preAppendSnapshot, error) {
+		return s.readPreAppendSnapshot(ctx, entries, txn == nil)
+	}
+	awaitSnapshot := wait.StartAsync(func() (preAppendSnapshot, error) { return mongox.RetryValue(withoutSession(ctx), read) })
 	fresh, err := s.writeEvents(ctx, entries, known)
 	counts := make(map[string]int64)
 	for _, e := range fresh {
@@ -134,6 +138,8 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	if err := cmp.Or(err, snapshotErr); err != nil || len(fresh) == 0 {
 		return err
 	}
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
 	if err := s.raiseKeyCountersAboveStoredSeqs(ctx, last, counts, snapshot.maxSequenceByKey); err != nil {
 		return err
 	}
@@ -230,6 +236,8 @@ func decodeSequencesByKey(docs []bson.Raw) map[string]int64 {
 
 // allocateSequences reserves counts[key] sequence numbers per event key, and returns each key's last number.
 func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) (map[string]int64, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
 	keys := slices.Sorted(maps.Keys(counts)) // a fixed order keeps two appenders from aborting each other
 	if len(keys) == 1 {
 		doc, err := s.sequenceCounters.FindOneAndUpdate(ctx, kv("_id", keys[0]), sequenceCounterIncrementPipeline(counts[keys[0]]),

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runner"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -110,6 +111,7 @@ func (b *Bus) Run(ctx context.Context) error {
 		return err
 	}
 	defer b.markStopped()
+	ctx = mongox.MarkRetried(ctx)
 	var wg sync.WaitGroup
 	switch err := b.store.requireTransactionSupport(ctx); {
 	case errors.Is(err, ErrNoTransactions):
@@ -154,15 +156,17 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	b.checkIndexes(ctx, &wg)
+	b.checkIndexes(mongox.MarkRetried(ctx), &wg) // a timeout only skips the warning
 	before := b.completedDeliveryCount.Load()
 	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.
 	// Make such deliveries claimable now. Claim does so only once a second, too rarely for tests.
 	repairAndDrain := func(p *poller) error {
-		if err := b.store.repairFlaggedKeyQueues(ctx, p); err != nil {
-			return err
-		}
-		return drain(ctx, subs)
+		return mongox.Retry(ctx, func(ctx context.Context) error {
+			if err := b.store.repairFlaggedKeyQueues(ctx, p); err != nil {
+				return err
+			}
+			return drain(ctx, subs)
+		})
 	}
 	p := b.store.newPoller(false) // skip unavailable shards at first, so that the other shards are drained
 	if err = repairAndDrain(p); err == nil && p.skippedShard.Load() {

@@ -42,6 +42,8 @@ func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessa
 // transaction stores the same event, the server reports a write conflict, never a duplicate key error.
 // If known is not nil, it has every stored event among entries, so the others are inserted.
 func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
 	if known != nil {
 		err = s.insertNewEvents(ctx, entries, known)
 	} else {

@@ -209,9 +209,13 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 //   - If the abort succeeds and err is a network error, either client may have caused it. The transaction
 //     runs up to maxNetworkRetries times in a row.
 //
-// On a mongos, every transient error is retried. An overload is retried on any server.
-func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error) bool {
+// On a mongos, every transient error is retried. An overload is retried on any server. A command that was cut short
+// by its own timeout counts as a network error.
+func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error, isCutShort bool) bool {
 	transient, fromServer := classifyTransientError(err)
+	if isCutShort {
+		transient, fromServer = true, false
+	}
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false

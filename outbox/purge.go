@@ -92,6 +92,8 @@ func (s *Store) purgeMatchingDeliveries(ctx context.Context, finishedFilter bson
 		ids := mapSlice(chunk, func(doc bson.Raw) bson.RawValue { return doc.Lookup("_id") })
 		var n int64
 		err = s.Transaction(ctx, func(ctx context.Context) (err error) {
+			ctx, cancel := s.withOpTimeout(ctx)
+			defer cancel()
 			n, err = s.purgeBatch(ctx, append(kv("_id", inOperatorCondition(ids)), finishedFilter...), setOf(stringFieldValues(chunk, "event_id")))
 			return err
 		})

@@ -23,7 +23,6 @@ import (
 	"github.com/execstore/mongostore/internal/notify"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Config configures a Store. The zero value is valid.
@@ -44,7 +43,7 @@ type Config struct {
 	StrictAppend bool
 }
 
-// defaultOpTimeout limits a single command, unless ctx has a deadline or the client has a shorter timeout.
+// defaultOpTimeout limits a single command as mongostore.Config.OpTimeout does, unless the client has a shorter timeout.
 const defaultOpTimeout = 10 * time.Second
 
 // Store stores events and their deliveries. It is safe for concurrent use. Only two kinds of background work
@@ -60,7 +59,7 @@ type Store struct {
 	sequenceCounters           *mongo.Collection // one sequence counter per event key
 	pool                       *mongox.Pool
 
-	opTimeout              time.Duration                     // limits a single command if ctx has no deadline
+	opTimeout              time.Duration                     // limits a single command; see withOpTimeout
 	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
 	lateCleanupTimeout     time.Duration                     // limits a cleanup that begins after its ctx is done
 	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
@@ -154,9 +153,9 @@ func inYearRange(t time.Time, firstYear int) bool {
 	return t.Unix() >= start(firstYear) && t.Unix() < start(10_000)
 }
 
-// withOpTimeout applies the timeout for a single command, unless ctx already has a deadline.
+// withOpTimeout applies the timeout for a single command, unless ctx has a deadline and the command is not retried.
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return wait.WithDefaultTimeout(ctx, s.opTimeout)
+	return mongox.WithOpTimeout(ctx, s.opTimeout)
 }
 
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {

@@ -40,6 +40,9 @@ const (
 // 10 times in a row. On a mongos, every TransientTransactionError is retried. So is an error with which the
 // server sheds load. Conflicts that last for 2 s are logged.
 //
+// fn is also retried if a command that this library sends in the transaction, as for Publish, exceeds its timeout; see
+// mongostore.Config.OpTimeout. Your own commands get all the time until the deadline.
+//
 // The more transactions of this Store are retrying after conflicts, the longer each waits between its tries.
 //
 // If an outage prevents the abort of a failed transaction, the abort is repeated in the background for 90 s. The transaction's keys are
@@ -125,6 +128,8 @@ type txnSession struct {
 	commitTimeout            time.Duration // limits the next commit attempt
 	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, on this client or another one that the callback uses
 	backgroundAbortDone      chan struct{} // closed when a background abort finishes; nil if there is none
+
+	retrier mongox.Retrier // counts the timeouts of the library's commands in the callback
 }
 
 // startTransaction reuses the session of the previous attempt, unless a background abort still needs it.
@@ -194,13 +199,15 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 	defer txn.abort(ctx) // no-op after a commit; also runs if fn panics
 	var txnCtx context.Context
 	txnCtx, txn.runCommitHooks = mongox.WithCommitHooks(context.WithValue(ctx, txnAttemptContextKey{}, txn), txn.session)
-	err = fn(txnCtx)
-	if err == nil && txn.session.TransactionRunning() {
-		err = txn.appendErr
-	}
+	isCutShort, err := txn.retrier.Try(txnCtx, func(ctx context.Context) error {
+		if err := fn(ctx); err != nil || !txn.session.TransactionRunning() {
+			return err
+		}
+		return txn.appendErr
+	})
 	if err != nil {
 		txn.callbackErr = err
-		return txn.shouldRetryAfterCallbackError(ctx, err), err
+		return txn.shouldRetryAfterCallbackError(ctx, err, isCutShort), err
 	}
 	if !txn.session.TransactionRunning() {
 		return false, nil // fn has committed or aborted the transaction itself
@@ -297,7 +304,11 @@ func (s *Store) requireTransactionSupport(ctx context.Context) error {
 	if s.serverInfo.Load() != nil {
 		return nil
 	}
-	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
+	return mongox.Retry(withoutSession(ctx), s.readServerInfo)
+}
+
+func (s *Store) readServerInfo(ctx context.Context) error {
+	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
 	server, err := mongox.Hello(ctx, s.client)
 	var backoff mongox.Backoff

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
 	"github.com/execstore/mongostore/internal/runformat"
 )
@@ -174,11 +175,13 @@ func (s *Store) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) 
 
 // query returns all results. Config.OpTimeout applies to each command, because a long history needs any number of getMores.
 func (s *Store) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
-	cursor, err := s.open(ctx, send)
-	if err != nil {
-		return nil, err
-	}
-	return rawbson.ReadAllWithTimeouts(ctx, cursor, s.support.WithOpTimeout)
+	return mongox.RetryValue(ctx, func(ctx context.Context) ([]bson.Raw, error) {
+		cursor, err := s.open(ctx, send)
+		if err != nil {
+			return nil, err
+		}
+		return rawbson.ReadAllWithTimeouts(ctx, cursor, s.support.WithOpTimeout)
+	})
 }
 
 // findAll reads whole documents if projection is nil.

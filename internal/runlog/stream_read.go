@@ -53,6 +53,7 @@ func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func
 	r := &logReader{Streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
 	sub, unsubscribe := r.subscribe(r.id)
 	defer unsubscribe()
+	ctx = mongox.MarkRetried(ctx)
 	var backoff mongox.Backoff
 	for failures, lastProblem := 0, ""; ; {
 		var err error

@@ -157,7 +157,10 @@ func (s *Store) ContinueLog(ctx context.Context, id string, old runformat.Stream
 	if !old.Exists() {
 		return runformat.Stream{}, nil
 	}
-	_, last, err := s.findChunk(mongox.WithoutSession(ctx), logID{old.Origin, id}, math.MaxInt64)
+	last, err := mongox.RetryValue(mongox.WithoutSession(ctx), func(ctx context.Context) (int64, error) {
+		_, last, err := s.findChunk(ctx, logID{old.Origin, id}, math.MaxInt64)
+		return last, err
+	})
 	last = max(last, old.End)
 	return runformat.Stream{Origin: old.Origin, Reruns: old.Reruns + 1, Start: last, End: last, TrimmedAt: old.TrimmedAt}, err
 }

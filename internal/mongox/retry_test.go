@@ -1,0 +1,65 @@
+package mongox_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/mongox"
+)
+
+// hang imitates a command on a dead connection, with a timeout of one second.
+func hang(ctx context.Context) error {
+	ctx, cancel := mongox.WithOpTimeout(ctx, time.Second)
+	defer cancel()
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestRetryTimeouts(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		deadline time.Duration
+		send     func(context.Context) error
+		seconds  []float64
+	}{
+		"GrowUntilTheDeadline":   {24500 * time.Millisecond, hang, []float64{1, 2, 1, 4, 1, 2, 1, 8, 1, 2, 1, 0.5}},
+		"EndACallWithNoDeadline": {0, hang, []float64{1}},
+		"CountOnceIfNested": {3500 * time.Millisecond, func(ctx context.Context) error {
+			return mongox.Retry(ctx, hang)
+		}, []float64{1, 2, 0.5}},
+		"CountOnceIfConcurrent": {3500 * time.Millisecond, func(ctx context.Context) error {
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			wg.Go(func() { _ = hang(ctx) })
+			return hang(ctx)
+		}, []float64{1, 2, 0.5}},
+		"SpareAContextWithItsOwnDeadline": {time.Minute, func(ctx context.Context) error {
+			handlerCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Hour)
+			defer cancel()
+			return hang(handlerCtx)
+		}, []float64{3600}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx := t.Context()
+				if test.deadline > 0 {
+					var cancel context.CancelFunc
+					ctx, cancel = context.WithTimeout(ctx, test.deadline)
+					defer cancel()
+				}
+				var seconds []float64
+				err := mongox.Retry(ctx, func(ctx context.Context) error {
+					defer func(began time.Time) { seconds = append(seconds, time.Since(began).Seconds()) }(time.Now())
+					return test.send(ctx)
+				})
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+				require.Equal(t, test.seconds, seconds)
+			})
+		})
+	}
+}
