@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -49,7 +50,7 @@ func (e *Engine) startServingLimits() error {
 func (e *Engine) serveLimitsUntilDone(ctx context.Context) {
 	select {
 	case <-e.limitServerReady:
-		e.limitServer.Run(ctx)
+		e.limitServer.Run(mongox.MarkRetried(ctx))
 	case <-ctx.Done():
 	}
 }

@@ -142,3 +142,21 @@ func TestBusWithADistantDeadlineSurvivesADeadConnection(t *testing.T) {
 		}
 	}
 }
+
+func TestCompleteSurvivesADeadConnection(t *testing.T) {
+	t.Parallel()
+	for fault, inject := range map[string]func(*mongotest.Proxy){
+		"LostRequest": func(p *mongotest.Proxy) { p.OnRequest(mongotest.Once(mongotest.Drop, "update")) },
+		"LostReply":   func(p *mongotest.Proxy) { p.OnReply(mongotest.Once(mongotest.Drop, "update")) },
+		"SlowReplies": func(p *mongotest.Proxy) { p.OnReply(mongotest.Always(mongotest.Delay(shortOpTimeout*3/2), "update")) },
+	} {
+		t.Run(fault, func(t *testing.T) {
+			b, s, _, proxy := withShortOpTimeout(t)
+			b.append(t, msg("e", "k"))
+			d := b.claimOne(t)
+			inject(proxy)
+			require.NoError(t, s.Complete(distantDeadline(t), d))
+			require.Equal(t, "completed", b.status(t, "h:e"))
+		})
+	}
+}

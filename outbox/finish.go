@@ -114,13 +114,22 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	defer s.makeClaimsSeeUnblockedDeliveries(requests) // even after an error, because the write may have been applied
 	remaining, lost := requests, []string(nil)
 	var backoff mongox.Backoff
+	var retrier mongox.Retrier
+	wasCutShort := false
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorRefs(remaining)
 		// Unblock each key's next delivery before finishing the current one. In the other order, a server
 		// crash in between would leave it waiting. It cannot run early, because claims check the order.
-		matched, err := s.updateDeliveriesInSteps(ctx, s.waitingToPendingUpdates(next), s.buildFinishUpdates(remaining))
+		var matched int64
+		isCutShort, err := retrier.Try(ctx, func(ctx context.Context) (err error) {
+			matched, err = s.updateDeliveriesInSteps(ctx, s.waitingToPendingUpdates(next), s.buildFinishUpdates(remaining))
+			return err
+		})
 		switch {
-		case try > 0 && mongox.IsNotSent(err): // an earlier try was sent, and its outcome is still unknown
+		case isCutShort && ctx.Err() == nil: // the lease token makes a resend safe
+			wasCutShort = true
+			continue
+		case try > 0 && mongox.IsNotSent(err), wasCutShort && err != nil && !isOutcomeUnknown(err): // an earlier try's outcome is unknown
 			return unknownOutcomeError("finish deliveries", err, ctx.Err())
 		case err != nil && !isOutcomeUnknown(err):
 			return err

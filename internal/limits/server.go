@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -102,8 +103,9 @@ func (s *Server) warnOfMissingIndexes(ctx context.Context) {
 // drainRuns returns 0, and returns the sum of the counts.
 func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int, error)) (total int, err error) {
 	s.nudgeTimeout, s.stopping = 0, ctx.Done()
+	poll := func(ctx context.Context) error { return s.pollLimits(ctx, true) }
 	for {
-		if err := cmp.Or(s.pollLimits(ctx, true), s.limits.Flush(ctx)); err != nil {
+		if err := cmp.Or(mongox.Retry(ctx, poll), s.limits.Flush(ctx)); err != nil {
 			return total, err
 		}
 		if _, err := s.relay.Drain(ctx); err != nil {
