@@ -77,7 +77,9 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 		"a step fails":      stepFailsAsElectionBegins,
 	}
 	declined := errors.New("declined")
-	results := map[string]error{"delivered": nil, "retried": mongostore.RetryAfter(time.Hour, declined), "buried": mongostore.Permanent(declined)}
+	results := map[string]error{
+		"delivered": nil, "retried": mongostore.RetryAfter(time.Hour, declined), "buried": mongostore.Permanent(declined),
+	}
 	for outcome, result := range results {
 		scenarios["a bus has "+outcome] = func(t *testing.T, e *election) { handlerEndsAsElectionBegins(t, e, startBus, result, outcome) }
 		scenarios["a relay has "+outcome] = func(t *testing.T, e *election) { handlerEndsAsElectionBegins(t, e, startRelay, result, outcome) }
@@ -95,7 +97,7 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 }
 
 // startWorker starts a relay or a bus that has one entry to deliver, and returns a function that counts the entries not yet completed.
-type startWorker func(t *testing.T, e *election, maxAttempts int, handle func() error, observe func(mongostore.RelayEvent)) (left func() int)
+type startWorker func(t *testing.T, e *election, maxAttempts int, handle func() error, observe func(mongostore.RelayEvent)) func() int
 
 func handlerEndsAsElectionBegins(t *testing.T, e *election, start startWorker, result error, wantOutcome string) {
 	t.Helper()
