@@ -301,9 +301,6 @@ func (s *Store) isCommitOutcomeUncertain(h *Header, err error) bool {
 func (s *Store) applyCommitInTransaction(ctx context.Context, h *Header, a *commitAttempt) error {
 	for range 2 {
 		matched, err := s.sendCommit(ctx, a)
-		if mongox.HasCode(err, mongox.CodeWriteConflict) {
-			s.reportConflictToLeaseHolder(ctx, a.ID)
-		}
 		if err != nil {
 			return s.diagnoseDamagedField(ctx, a, err)
 		}

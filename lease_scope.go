@@ -93,13 +93,6 @@ func (s *Store) leaseScopeFor(ctx context.Context, id string) *leaseScope {
 	return sc
 }
 
-// reportConflictToLeaseHolder tells a relay if its handler's transaction could not write the execution that the handler is delivering.
-func (s *Store) reportConflictToLeaseHolder(ctx context.Context, id string) {
-	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.store == s && sc.lease.ExecutionID == id {
-		sc.schedulerJob.ReportWriteConflict()
-	}
-}
-
 // invalidateCache forgets the cached result of the last commit, so that the relay and the next Update read
 // the execution from the database. sc may be nil.
 func (sc *leaseScope) invalidateCache() {

@@ -97,9 +97,9 @@ type RelayConfig struct {
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
 	// negative value retries handler errors forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts. The relay renews a lease at least every LeaseFor/4, and by default every 2 s so that a
-	// handler outlasts an election. The clocks of two processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is
-	// 100 ms to one year.
+	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
+	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
+	// From 30 s up, a handler outlasts an election, for which a renewed lease lasts up to 5.5 s longer.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can
 	// receive notifications of new work from other processes, and 1 s otherwise. A relay that takes 1,000 leases a minute

@@ -78,11 +78,11 @@ func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Dema
 }
 
 func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
-	params, err := r.claimParams()
+	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", runner.RenewalFor(r.cfg.LeaseFor))
 	if err != nil {
 		return nil, err
 	}
-	lost, err = r.store.extendLeases(ctx, held, params.Until)
+	lost, err = r.store.extendLeases(ctx, held, until)
 	return lost, wrapDriverError("extend leases", "", err)
 }
 

@@ -202,9 +202,10 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.calls.noteCheckpointLocked(cp)
 }
 
-// retryTransient repeats a command of the activation during an election. Ending the activation would forget its failed attempts.
+// retryTransient repeats a command of the activation during an election. Ending the activation would forget its failed attempts. The period
+// is short, because the commands of a locked run time out too, and occupy the worker meanwhile.
 func (a *activation) retryTransient(ctx context.Context, command func() error) error {
-	return mongox.RetryTransient(ctx, cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), command)
+	return mongox.RetryTransient(ctx, min(cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), runner.DefaultLeaseFor/2), command)
 }
 
 const writeTimeoutWhenStopping = time.Second

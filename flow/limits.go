@@ -20,7 +20,7 @@ import (
 // engines get any.
 //
 // A paused run gets no slot, and can wait for up to Options.PollEvery after its pause has ended. A paused or dead-lettered run keeps the
-// slot of its StartOptions.Ticket, but its steps lose their slots. After a crash, a step's slot stays taken for up to Options.LeaseFor. If
+// slot of its StartOptions.Ticket, but its steps lose their slots. After a crash, a step's slot stays taken for about Options.LeaseFor. If
 // a deploy removes a limit, the tickets that already wait for it still get slots.
 //
 // There is no maximum number of keys or holders. A limit is split into many documents once it has more than 1,000 keys with recent starts,

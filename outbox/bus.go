@@ -21,8 +21,9 @@ import (
 // unless the field says otherwise.
 type BusConfig struct {
 	// LeaseFor is how long a lease lasts without renewal, and thus how long a crashed process delays its
-	// deliveries. The bus renews a lease at least every LeaseFor/4, as a relay does. The clocks of different processes may
-	// differ by up to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
+	// deliveries. The bus renews a lease every LeaseFor/4. The clocks of different processes may differ by up
+	// to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
+	// From 30 s up, a handler outlasts an election, for which a renewed lease lasts up to 5.5 s longer.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration

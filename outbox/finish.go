@@ -279,10 +279,13 @@ func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, request
 // key claimable, outside the transaction. That is safe even if the transaction aborts: a claim that picks up
 // a delivery with an unfinished one ahead of it puts the delivery back without running it.
 func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) error {
-	if err := s.prepareFinishRequests(withoutSession(ctx), requests); err != nil {
+	err := mongox.Retry(withoutSession(ctx), func(ctx context.Context) error {
+		if err := s.prepareFinishRequests(ctx, requests); err != nil {
+			return err
+		}
+		_, err := s.updateDeliveries(ctx, s.waitingToPendingUpdates(successorRefs(requests))...)
 		return err
-	}
-	_, err := s.updateDeliveries(withoutSession(ctx), s.waitingToPendingUpdates(successorRefs(requests))...)
+	})
 	s.makeClaimsSeeUnblockedDeliveries(requests)
 	if err != nil {
 		return err

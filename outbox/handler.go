@@ -74,7 +74,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	if len(copies) == 0 {
 		return nil, runner.ErrNothingSent
 	}
-	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, sub.bus.cfg.LeaseFor)
+	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, runner.RenewalFor(sub.bus.cfg.LeaseFor))
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	for c, d := range original {
@@ -215,13 +215,17 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 		return true, handler(ctx)
 	}
 	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
+	var isHandlerLate bool
 	err = sub.bus.store.transactAndWake(ctx, txnRetries{store: sub.bus.store, holdsWorker: true}, func(ctx context.Context) error {
 		err := handler(ctx)
-		if fromHandler = err != nil; fromHandler {
+		if fromHandler, isHandlerLate = err != nil, ctx.Err() != nil; fromHandler {
 			return err
 		}
 		return sub.bus.store.Complete(ctx, d)
 	})
+	if !fromHandler && !isHandlerLate && mongox.IsTransient(err) { // an election must not turn a success into a failed attempt
+		err = runner.Postpone(lastingConflictRetryDelay, err)
+	}
 	return fromHandler, err
 }
 
@@ -287,9 +291,11 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	defer job.Done()
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt-d.postponements, cause)
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
+	var postponed any = "$$REMOVE" // the Requeue of an earlier release leaves the old count
 	if d.postponements > 0 {
-		failing = append(failing, kv("postponed", int64(d.postponements))...)
+		postponed = int64(d.postponements)
 	}
+	failing = append(failing, kv("postponed", postponed)...)
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
 	if err := retryOutcomeWrite(job.CleanupContext(), sub.bus.cfg.LeaseFor, defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)

@@ -51,8 +51,8 @@ type SubscribeOptions struct {
 	// later one is a failed attempt with a backoff of at least 5 s.
 	//
 	// Stuck lists the postponed delivery, and its Attempt still increases. The bus frees the worker earlier if Timeout
-	// is near, and treats a server that sheds load like a conflict. Shorter conflicts use up part of Timeout, and a
-	// timeout is a failed attempt.
+	// is near, and treats a server that sheds load like a conflict, as it does an outage after the handler has succeeded. Shorter
+	// conflicts use up part of Timeout, and a timeout is a failed attempt.
 	Transactional bool
 	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also
 	// GiveUpAfter. A process crash counts as a failure. Attempts interrupted by a graceful shutdown, and claims

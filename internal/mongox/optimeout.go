@@ -16,8 +16,8 @@ import (
 // Retrier counts the timeouts of one call. The zero value is ready to use. It is safe for concurrent use.
 type Retrier struct{ timeouts atomic.Int64 }
 
-// retryMark applies only while a context has the same deadline and session. So it never reaches a handler, or a call that a
-// transaction's callback makes outside the transaction, although their contexts inherit it.
+// retryMark applies only while a context has the same session, or without a session the same deadline. So it never reaches a handler, or
+// a call that a transaction's callback makes outside the transaction, although their contexts inherit it.
 type retryMark struct {
 	retrier  *Retrier
 	deadline time.Time
@@ -37,7 +37,8 @@ func (r *Retrier) mark(ctx context.Context) context.Context {
 // retrierOf returns nil unless a mark applies to ctx.
 func retrierOf(ctx context.Context) *Retrier {
 	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
-		if m, _ := ctx.Value(retryMarkKey{}).(retryMark); m.deadline.Equal(deadline) && m.session == mongo.SessionFromContext(ctx) {
+		m, _ := ctx.Value(retryMarkKey{}).(retryMark)
+		if m.session == mongo.SessionFromContext(ctx) && (m.session != nil || m.deadline.Equal(deadline)) {
 			return m.retrier
 		}
 	}
@@ -57,11 +58,13 @@ func (r *Retrier) Try(ctx context.Context, fn func(context.Context) error) (isCu
 // Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has no deadline,
 // has a session, or is already marked.
 func Retry(ctx context.Context, fn func(context.Context) error) error {
-	if _, hasDeadline := ctx.Deadline(); !hasDeadline || mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline || mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
 		return fn(ctx)
 	}
 	for r := new(Retrier); ; {
-		if isCutShort, err := r.Try(ctx, fn); !isCutShort || ctx.Err() != nil {
+		// ctx.Err lags behind the deadline. A try in that gap would replace an unknown outcome with the error of an unsent command.
+		if isCutShort, err := r.Try(ctx, fn); !isCutShort || ctx.Err() != nil || time.Until(deadline) <= 0 {
 			return err
 		}
 	}

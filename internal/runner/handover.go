@@ -35,7 +35,7 @@ func (r *Runner[T]) Reserve() *Reservation[T] {
 // HandOver passes the lease to the runner, which counts its time from Reserve. It returns false if Run has stopped
 // waiting, or the lease is overdue for a renewal. The caller must then release the lease.
 func (res *Reservation[T]) HandOver(lease T) bool {
-	if time.Since(res.reservedAt) > res.runner.quarterOfLease() || !res.takeWait() {
+	if time.Since(res.reservedAt) > res.runner.renewInterval() || !res.takeWait() {
 		return false
 	}
 	defer res.runner.activeLeasesAndWorkers.Done()

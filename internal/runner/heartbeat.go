@@ -15,44 +15,41 @@ import (
 // minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
 const minRenewalTimeout = 250 * time.Millisecond
 
-// Renewals must be frequent enough for a job to survive an election, which by MongoDB's manual takes up to 12 s.
-const (
-	electionAllowance        = 13 * time.Second // includes a second to find the new primary and to send the renewal
-	minElectionRenewInterval = 2 * time.Second  // a lease that would need a shorter interval does not outlast an election
-)
+// A job is cancelled half of LeaseFor before its lease expires. To outlast an election that begins just before a renewal, the job must then
+// still have electionAllowance left. More frequent renewals would achieve that too, but a transaction that writes the leased document
+// could then never commit if it spans two of them. So the first renewal comes early, and each renewal makes the lease a little longer.
 
-// renewInterval returns the age at which a lease is renewed. It is a quarter of LeaseFor, or less if an election that began just before
-// that renewal would outlast the half of LeaseFor after which the job is cancelled.
-func (r *Runner[T]) renewInterval() time.Duration {
-	if r.sparesTransactions.Load() {
-		return r.quarterOfLease()
+// electionAllowance is the 12 s that MongoDB's manual allows for an election, and a second to find the new primary.
+const electionAllowance = 13 * time.Second
+
+// RenewalFor returns how long a lease lasts after a renewal. A lease below the default is meant to end soon, so it gets no allowance.
+func RenewalFor(leaseFor time.Duration) time.Duration {
+	if leaseFor < DefaultLeaseFor {
+		return leaseFor
 	}
-	return min(r.quarterOfLease(), max(r.cfg.LeaseFor/2-electionAllowance, minElectionRenewInterval))
+	return max(leaseFor, leaseFor-leaseFor/4+electionAllowance)
 }
 
-func (r *Runner[T]) quarterOfLease() time.Duration { return max(r.cfg.LeaseFor/4, time.Millisecond) }
+// firstRenewalAge returns when a lease is first renewed after its claim. A shorter job costs no renewal.
+func (st *activeRunner[T]) firstRenewalAge() time.Duration {
+	return st.renewInterval() - (RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor)
+}
 
-// spareTransactions makes the runner renew only every quarter of LeaseFor, if a renewal of h can have caused a write conflict. A
-// handler's transaction that spans every renewal could otherwise never commit.
-func (r *Runner[T]) spareTransactions(h *heldLease[T]) {
-	if h.wasRenewalSent.Load() && r.renewInterval() < r.quarterOfLease() && !r.sparesTransactions.Swap(true) {
-		r.cfg.Logger.Warn("mongostore: a handler's transaction has conflicted with a lease renewal; renewals are now less frequent, "+
-			"so an election may cancel handlers; shorten the transaction or raise LeaseFor to a minute", "execution", h.ID)
-	}
+func (st *activeRunner[T]) renewInterval() time.Duration {
+	return max(st.cfg.LeaseFor/4, time.Millisecond)
 }
 
 // renewLeasesLoop renews the held leases until ctx ends.
 func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 	for isFailing := false; ctx.Err() == nil; {
-		began, interval := time.Now(), st.renewInterval()
-		leases, oldest := st.takeLeasesToRenew(began, interval)
-		next, timeout := oldest.Add(interval), st.quarterOfLease()
+		began, timeout := time.Now(), st.renewInterval()
+		leases, next, firstCancellation := st.leasesToRenew(began)
 		if isFailing { // a command to a silent former primary must leave time for another
-			timeout = min(timeout, max(time.Until(oldest.Add(st.cfg.LeaseFor/2))/2, st.overdueRenewalAge()))
+			timeout = min(timeout, max(firstCancellation.Sub(began)/2, st.overdueRenewalAge()))
 		}
 		var err error
 		if len(leases) > 0 {
-			next, err = began.Add(interval/8), st.renewLeases(ctx, leases, timeout) // the pause limits the retries of a failing renewal
+			next, err = began.Add(st.firstRenewalAge()/8), st.renewLeases(ctx, leases, timeout) // a pause, in case the renewal keeps failing
 		}
 		if err != nil && !isFailing {
 			st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
@@ -66,27 +63,24 @@ func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 	}
 }
 
-// takeLeasesToRenew returns nothing until a lease was last written an interval ago, so a short job costs no renewal. It then includes the
-// leases of half that age, to save commands. oldest is the earliest time at which a lease was last written, or now.
-func (st *activeRunner[T]) takeLeasesToRenew(now time.Time, interval time.Duration) (leases []T, oldest time.Time) {
+// leasesToRenew returns no leases before next, when the first is due. It then includes those that are nearly due, to save commands.
+func (st *activeRunner[T]) leasesToRenew(now time.Time) (leases []T, next, firstCancellation time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	oldest = now
+	next = now.Add(st.firstRenewalAge()) // for a lease that is yet to be claimed
 	for l, h := range st.heldLeases {
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
 		}
-		if oldest = earlierTime(oldest, h.writtenAt); now.Sub(h.writtenAt) >= interval/2 {
+		next, firstCancellation = earlierTime(next, h.renewAt), earlierTime(firstCancellation, h.cancelAt)
+		if h.renewAt.Sub(now) <= st.renewInterval()/8 {
 			leases = append(leases, l)
 		}
 	}
-	if now.Sub(oldest) < interval {
-		return nil, oldest
+	if next.After(now) {
+		leases = nil
 	}
-	for _, l := range leases {
-		st.heldLeases[l].wasRenewalSent.Store(true)
-	}
-	return leases, oldest
+	return leases, next, firstCancellation
 }
 
 // renewLeases returns an error if the server has renewed none of the leases.
@@ -134,7 +128,7 @@ func (st *activeRunner[T]) renewTogether(ctx context.Context, leases []T) error 
 		return err
 	}
 	stop := batch.Watch{
-		OverdueAfter: min(st.overdueRenewalAge(), st.quarterOfLease()/4),
+		OverdueAfter: min(st.overdueRenewalAge(), st.renewInterval()/4),
 		DecideAfter:  deadline.Sub(sent) / 2,
 		Requests:     len(leases),
 		Probe:        probe,
@@ -160,6 +154,7 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 	if unlessNothingSent(err) != nil {
 		return err
 	}
+	cancelAt := sent.Add(RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor/2)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, l := range leases {
@@ -170,11 +165,12 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 		if slices.Contains(lost, l) {
 			h.cancel(st.cfg.ErrLost)
 		}
-		if sent.Before(h.writtenAt) { // a probe has renewed this lease more recently
+		if cancelAt.Before(h.cancelAt) { // a probe has renewed this lease more recently
 			continue
 		}
-		if h.writtenAt = sent; h.expiryTimer.Stop() { // Stop returns false if the timer has just cancelled the job
-			h.expiryTimer.Reset(st.cfg.LeaseFor/2 - time.Since(sent))
+		h.renewAt, h.cancelAt = sent.Add(st.renewInterval()), cancelAt
+		if h.expiryTimer.Stop() { // Stop returns false if the timer has just cancelled the job
+			h.expiryTimer.Reset(time.Until(cancelAt))
 		}
 	}
 	return err

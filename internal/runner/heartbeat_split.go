@@ -57,7 +57,7 @@ func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, late
 	case <-groupsEnded:
 	case <-time.After(max(time.Until(deadline)/2-3*latency, latency/16)): // every group may be blocked, so leave time for the rest
 	}
-	r.renewRemainingAlone(ctx, min(time.Until(deadline), st.quarterOfLease()/2)/2)
+	r.renewRemainingAlone(ctx, min(time.Until(deadline), st.renewInterval()/2)/2)
 	cancelSharedIfHalfRenewed()
 	<-groupsEnded
 	if n := len(r.remaining()); n > 0 && !errors.Is(ctx.Err(), context.Canceled) {

@@ -41,7 +41,7 @@ func TestJobsSurviveAnElectionAtAnyTime(t *testing.T) {
 		},
 	}
 	for name, symptom := range symptoms {
-		for begin := 100 * ms; begin < 9*time.Second; begin += 370 * ms {
+		for begin := 100 * ms; begin < 18*time.Second; begin += 370 * ms {
 			t.Run(fmt.Sprint(name, " after ", begin), func(t *testing.T) {
 				simulate(t, 5*ms, func(t *testing.T, src *fakeSource) {
 					src.election = func(ctx context.Context) error {
@@ -68,7 +68,7 @@ func TestRenewalsCostOnlyLongJobs(t *testing.T) {
 		jobs, renewals     int
 	}{
 		{leaseFor: 30 * time.Second, duration: time.Second, jobs: 400, renewals: 0},
-		{leaseFor: 30 * time.Second, duration: 61 * time.Second, jobs: 4, renewals: 30},
+		{leaseFor: 30 * time.Second, duration: 61 * time.Second, jobs: 4, renewals: 8},
 		{leaseFor: 4 * time.Second, duration: 10500 * ms, jobs: 4, renewals: 10},
 		{leaseFor: time.Minute, duration: 61 * time.Second, jobs: 4, renewals: 4},
 	} {
@@ -81,7 +81,7 @@ func TestRenewalsCostOnlyLongJobs(t *testing.T) {
 }
 
 // The second half of the lease is the allowance for clock skew and for the handler to return.
-func TestAnOutageCancelsJobsHalfALeaseAfterTheLastRenewal(t *testing.T) {
+func TestAnOutageCancelsJobsHalfALeaseBeforeItsExpiry(t *testing.T) {
 	t.Parallel()
 	simulate(t, ms, func(t *testing.T, src *fakeSource) {
 		src.election = func(context.Context) error {
@@ -93,6 +93,7 @@ func TestAnOutageCancelsJobsHalfALeaseAfterTheLastRenewal(t *testing.T) {
 		job := src.add(1, fakeJob{duration: time.Hour})[0]
 		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
 		require.ErrorIs(t, job.cause, errLost)
-		require.Equal(t, 19*time.Second, job.ended)
+		expiry := 2*time.Second + runner.RenewalFor(30*time.Second)
+		require.Equal(t, 15*time.Second, expiry-job.ended)
 	})
 }

@@ -11,9 +11,6 @@ import (
 
 // Job represents a worker's processing of one lease.
 type Job struct {
-	// ReportWriteConflict must be called if a handler's transaction could not write the leased document.
-	ReportWriteConflict func()
-
 	ctx             context.Context
 	cancel          context.CancelCauseFunc
 	shutdown        *shutdownContexts

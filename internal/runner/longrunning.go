@@ -32,7 +32,7 @@ func (j *Job) BeginAttempt(id string, mark MarkFunc) (end func()) {
 // watchLongRunningAttempts periodically reports handler calls that run longer than StuckAfter. It has its own
 // goroutine, so that its database writes cannot delay lease renewal.
 func (st *activeRunner[T]) watchLongRunningAttempts(ctx context.Context) {
-	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.quarterOfLease()) {
+	for st.cfg.StuckAfter >= 0 && wait.For(ctx, st.renewInterval()) {
 		jobs := st.runningJobs()
 		wait.RunConcurrently(len(jobs), func(i int) { st.reportIfLongRunning(ctx, jobs[i]) })
 	}

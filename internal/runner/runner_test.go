@@ -346,7 +346,7 @@ func TestRenewalAfterSlowClaimsSendsNoProbe(t *testing.T) {
 	simulate(t, 600*ms, func(t *testing.T, src *fakeSource) {
 		src.add(200, fakeJob{duration: 20 * time.Second})
 		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
-		require.EqualValues(t, 10, src.renewals.Load(), "one every 2 s")
+		require.EqualValues(t, 3, src.renewals.Load(), "after 2 s, and then every 7.5 s")
 	})
 }
 

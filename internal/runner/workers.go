@@ -2,7 +2,6 @@ package runner
 
 import (
 	"context"
-	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/wait"
@@ -14,21 +13,19 @@ type heldLease[T any] struct {
 	sourceLease T
 	// expiryTimer cancels the job unless the lease is renewed in time.
 	expiryTimer          *time.Timer
-	writtenAt            time.Time // when the claim or the latest successful renewal was sent
-	wasRenewalSent       atomic.Bool
-	newWorkNotifications int // number of Wake calls while the lease was held
+	renewAt, cancelAt    time.Time // when the next renewal is due, and when expiryTimer fires
+	newWorkNotifications int       // number of Wake calls while the lease was held
 }
 
 // newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
 // its job is cancelled after half of LeaseFor. The other half is a safety margin: one quarter for clock skew
 // between processes, and one quarter for the cancelled handler to return.
 func (st *activeRunner[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
-	h := &heldLease[T]{sourceLease: lease, writtenAt: claimSentAt}
+	h := &heldLease[T]{sourceLease: lease, renewAt: claimSentAt.Add(st.firstRenewalAge()), cancelAt: claimSentAt.Add(st.cfg.LeaseFor / 2)}
 	h.Item, h.leaseHandle = st.source.Describe(lease), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
 	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
-	h.ReportWriteConflict = func() { st.spareTransactions(h) }
-	validFor := st.cfg.LeaseFor/2 - time.Since(claimSentAt)
+	validFor := time.Until(h.cancelAt)
 	if validFor <= 0 {
 		h.cancel(st.cfg.ErrLost) // cancel synchronously, so that no worker starts the lease
 	}
@@ -61,7 +58,7 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	}
 	took := time.Since(claimSentAt)
 	st.writeLatency.Store(int64(took))
-	if took > st.renewInterval()/8 {
+	if took > st.firstRenewalAge()/8 {
 		wait.TrySend(st.earlyRenewalSignal, struct{}{})
 	}
 }

@@ -73,8 +73,10 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	scenarios := map[string]func(*testing.T, *election){
-		"a step is running": stepRunsDuringElection,
-		"a step fails":      stepFailsAsElectionBegins,
+		"a step is running":                stepRunsDuringElection,
+		"a step fails":                     stepFailsAsElectionBegins,
+		"a step emits":                     stepEmitsDuringElection,
+		"a transactional handler succeeds": transactionalHandlerSucceedsAsElectionBegins,
 	}
 	declined := errors.New("declined")
 	results := map[string]error{
@@ -127,15 +129,37 @@ func (electionEvent) EventType() string { return "election" }
 
 func startBus(t *testing.T, e *election, maxAttempts int, handle func() error, observe func(mongostore.RelayEvent)) func() int {
 	t.Helper()
+	return e.runBus(t, outbox.SubscribeOptions{MaxAttempts: maxAttempts}, handle, observe, electionEvent{})
+}
+
+// The key's second event makes the completion of the first send a command outside the transaction.
+func transactionalHandlerSucceedsAsElectionBegins(t *testing.T, e *election) {
+	t.Helper()
+	outcomes := make(chan string, 100)
+	observe := func(event mongostore.RelayEvent) {
+		if event.What == "delivered" || event.What == "buried" {
+			outcomes <- event.What
+		}
+	}
+	opts := outbox.SubscribeOptions{Transactional: true, MaxAttempts: 1}
+	e.runBus(t, opts, func() error { e.begin(); return nil }, observe, electionEvent{}, electionEvent{})
+	require.Equal(t, "delivered", mongotest.Receive(t, outcomes))
+	require.Equal(t, "delivered", mongotest.Receive(t, outcomes))
+}
+
+func (e *election) runBus(
+	t *testing.T, opts outbox.SubscribeOptions, handle func() error, observe func(mongostore.RelayEvent), events ...outbox.Payload,
+) func() int {
+	t.Helper()
 	store, err := outbox.New(e.client, outbox.Config{Database: e.database, Logger: e.log})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
 	bus, err := outbox.NewBus(store, outbox.BusConfig{Observe: observe})
 	require.NoError(t, err)
 	handler := func(context.Context, outbox.Event[electionEvent]) error { return handle() }
-	require.NoError(t, outbox.Subscribe(bus, "h", handler, outbox.SubscribeOptions{MaxAttempts: maxAttempts}))
+	require.NoError(t, outbox.Subscribe(bus, "h", handler, opts))
 	publish := func(ctx context.Context) error {
-		return bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, electionEvent{})
+		return bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, events...)
 	}
 	require.NoError(t, store.Transaction(t.Context(), publish))
 	mongotest.RunInBackground(t, bus.Run)
@@ -213,4 +237,14 @@ func stepFailsAsElectionBegins(t *testing.T, e *election) {
 	})
 	require.ErrorContains(t, err, "declined")
 	require.Equal(t, []int{1, 2}, attempts)
+}
+
+func stepEmitsDuringElection(t *testing.T, e *election) {
+	t.Helper()
+	attempts, err := e.runStep(t, flow.StepOptions{}, func(ctx context.Context) error {
+		e.begin()
+		return flow.Emit(ctx, "item")
+	})
+	require.NoError(t, err)
+	require.Equal(t, []int{1}, attempts)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,13 +43,12 @@ func TestLimitLeaseForLetsALimitWorkWhileWritesAreSlow(t *testing.T) {
 	mongotest.Receive(t, admitted)
 }
 
-// A renewal between a transaction's first read and its write of the execution causes a write conflict.
+// A renewal between a transaction's first read and its write of the execution causes a write conflict, so renewals must leave gaps.
 func TestRenewalsLetAHandlerCommitASlowTransaction(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
-	var log mongotest.LogBuffer
-	cfg := mongostore.Config{Database: "slow", RelayKinds: mongostore.KindOutbox, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	cfg := mongostore.Config{Database: "slow", RelayKinds: mongostore.KindOutbox}
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
@@ -60,15 +58,13 @@ func TestRenewalsLetAHandlerCommitASlowTransaction(t *testing.T) {
 	changes := mongostore.Changes{Emits: []mongostore.Emit{{Event: json.RawMessage(`1`)}}}
 	_, err = store.Commit(t.Context(), &order{mongostore.Header{ID: "x"}}, changes)
 	require.NoError(t, err)
-	var tries atomic.Int64
 	handle := func(ctx context.Context, _ mongostore.OutboxEntry) error {
 		return transactions.Transaction(ctx, func(ctx context.Context) error {
-			tries.Add(1)
 			var o order
 			if err := store.Load(ctx, "x", &o); err != nil {
 				return err
 			}
-			time.Sleep(3 * time.Second)
+			time.Sleep(4 * time.Second)
 			_, err := store.Commit(ctx, &o, mongostore.Changes{})
 			return err
 		})
@@ -82,6 +78,4 @@ func TestRenewalsLetAHandlerCommitASlowTransaction(t *testing.T) {
 
 	require.NoError(t, err)
 	require.Equal(t, 1, delivered)
-	require.Greater(t, tries.Load(), int64(1))
-	require.Contains(t, log.String(), "has conflicted with a lease renewal")
 }
