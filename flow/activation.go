@@ -208,6 +208,15 @@ func (a *activation) retryTransient(ctx context.Context, command func() error) e
 	return mongox.RetryTransient(ctx, min(cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), runner.DefaultLeaseFor/2), command)
 }
 
+// retryTransientValue is like retryTransient, for a command with a result.
+func retryTransientValue[T any](a *activation, command func() (T, error)) (value T, err error) {
+	err = a.retryTransient(a.ctx, func() error {
+		value, err = command()
+		return err
+	})
+	return value, err
+}
+
 const writeTimeoutWhenStopping = time.Second
 
 // WriteContext returns the ctx for storing an outcome. Unlike a.ctx, it survives a lost lease, and briefly outlasts StopTimeout, because

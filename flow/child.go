@@ -107,7 +107,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		a.children.attach(c, q, child)
 	}
 	a.clean.addUnresolvedAttempts(1)
-	existing, err := a.createChild(q, child)
+	existing, err := retryTransientValue(a, func() (*run, error) { return a.createChild(q, child) })
 	if _, isBug := err.(*bugError); isBug { // no child was created, so a cancellation may still skip this call
 		a.clean.addUnresolvedAttempts(-1)
 	}

@@ -98,7 +98,8 @@ func (s *childSet) passOnCancellation(r *run) error {
 	if s.hasCancelledAll.Load() {
 		return nil
 	}
-	err := s.activation.cancelChildren(s.activation.ctx, r.childCancellation(), parentCancelled)
+	a := s.activation
+	err := a.retryTransient(a.ctx, func() error { return a.cancelChildren(a.ctx, r.childCancellation(), parentCancelled) })
 	s.hasCancelledAll.Store(err == nil)
 	return err
 }
@@ -111,7 +112,7 @@ func (s *childSet) cancelIfParentCancelled(call stepOrChildRef) error {
 	if err != nil || !r.Cancel {
 		return err
 	}
-	return a.cancelChild(a.ctx, q, call.Child, r.childCancellation(), parentCancelled)
+	return a.retryTransient(a.ctx, func() error { return a.cancelChild(a.ctx, q, call.Child, r.childCancellation(), parentCancelled) })
 }
 
 // cancelAllIfParentReturned cancels the attached children if the workflow function has returned. Call it before the final commit: in the

@@ -109,7 +109,9 @@ func (c *Context) awaitChild(ch childRef) *checkpoint {
 func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistoryIsComplete()
-	child, err := a.loadOrReopenChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
+	child, err := retryTransientValue(a, func() (*run, error) {
+		return a.loadOrReopenChild(a.ctx, a.view.latest(), call, a.initial.ResumedChildren[call.Child])
+	})
 	c.stopIf(err)
 	switch {
 	case child == nil:
@@ -137,7 +139,7 @@ func (s *childSet) readResults(wakeups int64) error {
 			}
 		}
 	})
-	foundAny, err := a.checkpoints.ReadNamed(a.ctx, a.history, names)
+	foundAny, err := retryTransientValue(a, func() (bool, error) { return a.checkpoints.ReadNamed(a.ctx, a.history, names) })
 	for _, name := range names {
 		if cp := a.history.Get(name); cp != nil {
 			a.recordNewCheckpoint(cp)

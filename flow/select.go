@@ -186,7 +186,11 @@ func (c *Context) isChildReady(r *run, w waitCall, ch childRef, isLate func(time
 	}
 	q, err := a.queueNamed(ch.idAndQueue.Queue)
 	c.stopIf(err)
-	stored, inspection, err := q.inspect(a.ctx, ch.idAndQueue.Child)
+	var inspection *mongostore.Inspection
+	stored, err := retryTransientValue(a, func() (stored *run, err error) {
+		stored, inspection, err = q.inspect(a.ctx, ch.idAndQueue.Child)
+		return stored, err
+	})
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
 		return false
 	}

@@ -56,11 +56,7 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	}
 	a := v.activation
 	now, began := a.now(), time.Now()
-	var state hook.RunState
-	err := a.retryTransient(a.ctx, func() (err error) {
-		state, err = a.leases.CheckRun(a.ctx, v.run)
-		return err
-	})
+	state, err := retryTransientValue(a, func() (hook.RunState, error) { return a.leases.CheckRun(a.ctx, v.run) })
 	if err == nil && state.HasChanged {
 		err = v.reloadLocked(a.ctx)
 	}

@@ -62,7 +62,6 @@ var busRunTests = tests{
 	},
 
 	"IsWokenByTheTransactionOfAnotherStore": func(t *testing.T, b *bundle) { // such as that of a step of flow
-		mongotest.SkipIfShort(t, "a variant of IsWokenByALocalPublish")
 		bus := b.unpolledBus(t)
 		got := make(chan string, 100)
 		handle := func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }

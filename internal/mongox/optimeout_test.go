@@ -20,6 +20,29 @@ func hang(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// lateContext has passed its deadline, but its timer has not fired yet.
+type lateContext struct {
+	context.Context //nolint:containedctx // the type is a context
+	deadline        time.Time
+}
+
+func (c lateContext) Deadline() (time.Time, bool) { return c.deadline, true }
+
+func TestRetryEndsAtTheDeadlineEvenIfTheContextLags(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, tries := lateContext{t.Context(), time.Now().Add(2 * time.Second)}, 0
+		err := mongox.Retry(ctx, func(ctx context.Context) error {
+			if tries++; tries > 1 {
+				return mongox.ErrNotSent
+			}
+			defer time.Sleep(time.Second) // a call resolves its unknown outcome until the deadline
+			return hang(ctx)
+		})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
+
 func TestRetryTimeouts(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {

@@ -74,6 +74,7 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	scenarios := map[string]func(*testing.T, *election){
 		"a step is running":                stepRunsDuringElection,
+		"a child starts":                   childStartsAsElectionBegins,
 		"a step fails":                     stepFailsAsElectionBegins,
 		"a step emits":                     stepEmitsDuringElection,
 		"a transactional handler succeeds": transactionalHandlerSucceedsAsElectionBegins,
@@ -204,6 +205,15 @@ func (e *election) runStep(t *testing.T, opts flow.StepOptions, step func(contex
 	engine, err := flow.New(e.store(t), flow.Options{Strict: true, Interceptor: intercept})
 	require.NoError(t, err)
 	w := flow.Register(engine, "w", func(c *flow.Context, _ int) (int, error) { return 0, flow.Do(c, "step", step, opts) })
+	for err = e.execute(t, engine, w); len(numbers) > 0; {
+		attempts = append(attempts, <-numbers)
+	}
+	return attempts, err
+}
+
+// execute returns the error of a run of w, which must begin the election.
+func (e *election) execute(t *testing.T, engine *flow.Engine, w *flow.Workflow[int, int]) error {
+	t.Helper()
 	require.NoError(t, engine.Setup(t.Context()))
 	handle, err := w.Start(t.Context(), "run", 0)
 	require.NoError(t, err)
@@ -211,10 +221,8 @@ func (e *election) runStep(t *testing.T, opts flow.StepOptions, step func(contex
 	mongotest.Receive(t, e.ended)
 	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 	defer cancel()
-	for _, err = handle.Result(ctx); len(numbers) > 0; {
-		attempts = append(attempts, <-numbers)
-	}
-	return attempts, err
+	_, err = handle.Result(ctx)
+	return err
 }
 
 func stepRunsDuringElection(t *testing.T, e *election) {
@@ -247,4 +255,34 @@ func stepEmitsDuringElection(t *testing.T, e *election) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, []int{1}, attempts)
+}
+
+// If the start of the child ended the activation, the other branch's failed attempt would be forgotten.
+func childStartsAsElectionBegins(t *testing.T, e *election) {
+	t.Helper()
+	engine, err := flow.New(e.store(t), flow.Options{Strict: true})
+	require.NoError(t, err)
+	var calls atomic.Int64
+	stepBegan := make(chan struct{})
+	child := flow.Register(engine, "child", func(*flow.Context, int) (int, error) { return 0, nil })
+	w := flow.Register(engine, "w", func(c *flow.Context, _ int) (int, error) {
+		return 0, flow.Parallel(c, func(c *flow.Context) error {
+			return flow.Do(c, "charge", func(context.Context) error {
+				if calls.Add(1) == 1 {
+					close(stepBegan)
+				}
+				<-e.ended
+				return errors.New("declined")
+			}, flow.StepOptions{MaxAttempts: 2})
+		}, func(c *flow.Context) error {
+			if err := flow.Do(c, "before", func(context.Context) error { <-stepBegan; return nil }); err != nil {
+				return err
+			}
+			e.begin()
+			_, err := flow.RunChild(c, child, "child", 0)
+			return err
+		})
+	})
+	require.ErrorContains(t, e.execute(t, engine, w), "declined")
+	require.EqualValues(t, 2, calls.Load())
 }

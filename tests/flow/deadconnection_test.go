@@ -39,7 +39,6 @@ func registerAnsweringWorkflow(e *flow.Engine) *flow.Workflow[bool, int] {
 
 func TestCallWithADistantDeadlineSurvivesADeadConnection(t *testing.T) {
 	t.Parallel()
-	mongotest.SkipIfShort(t, "waits for timeouts")
 	for name, test := range map[string]struct {
 		command string
 		nth     int
@@ -66,6 +65,9 @@ func TestCallWithADistantDeadlineSurvivesADeadConnection(t *testing.T) {
 		"DrainScan":  {"find", 2, drainClient},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "Result" {
+				mongotest.SkipIfShort(t, "waits for a timeout")
+			}
 			onAnyServer(t, func(t *testing.T, f *fixture) {
 				proxy := mongotest.NewProxy(t, f.server.Addr(t))
 				c := deadConnectionCase{fixture: f, worker: f.engine(flow.Options{PollEvery: 50 * time.Millisecond})}

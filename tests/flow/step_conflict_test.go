@@ -31,7 +31,6 @@ func (a txAccount) lock() (unlock func()) {
 }
 
 func TestLockedDocumentFreesTheWorkersOfAnEngine(t *testing.T) {
-	mongotest.SkipIfShort(t, "waits for 2 s of conflicts")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		const workers = 4
 		e, account := f.engine(flow.Options{Workers: workers}), newTxAccount(f)
