@@ -114,8 +114,8 @@ type Config struct {
 	// A command that the library retries gets OpTimeout even if ctx has a later deadline, because its connection may be dead. It is
 	// then retried until that deadline, with 2, 1, 4, 1, 2, 1, 8... times OpTimeout, so that a slow command can finish too.
 	//
-	// The library retries the commands of Load, Commit, Update and Delete, of waits such as flow's Result, and of the loops in Run. In a
-	// transaction of package outbox or flow, it retries the whole transaction. Other commands, such as those of List, get all the time
+	// The library retries the commands of Load, Commit, Update and Delete, of flow's Start, Signal, Ask and Result, and of the loops in Run.
+	// In a transaction of package outbox or flow, it retries the whole transaction. Other commands, such as those of List, get all the time
 	// until the deadline.
 	//
 	// Under overload, a call that cannot be sent within its timeout fails without an effect.

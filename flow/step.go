@@ -14,7 +14,8 @@ import (
 // StepOptions configures the attempts of a step. A zero field takes its value from Options.Step.
 type StepOptions struct {
 	// MaxAttempts is the number of attempts after which the step fails with a *StepError. By default, or if it is
-	// negative, there is no limit. A crash may add attempts, and an attempt that panics never exhausts the limit.
+	// negative, there is no limit. An attempt that ends in a crash or a lost lease does not count, so the step can be called
+	// more often. An attempt that panics never exhausts the limit.
 	MaxAttempts int
 	// Timeout limits the ctx of one attempt, in real time. By default, or if it is negative, there is no limit. The
 	// engine always waits for the step to return. It keeps a result that arrives late, except that of a Transaction.

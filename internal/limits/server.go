@@ -60,6 +60,11 @@ func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseF
 		Workers: 64, MaxAttempts: -1, PollEvery: pollEvery, StopTimeout: time.Second, StuckAfter: -1,
 		LeaseFor: cmp.Or(leaseFor, DefaultLeaseFor),
 		Backoff:  func(attempt int) time.Duration { return min(time.Duration(attempt)*100*time.Millisecond, time.Second) },
+		Observe: func(e mongostore.RelayEvent) {
+			if e.What == "lease_lost" {
+				s.log.Warn("flow: a limit's lease was lost; if writes are slow, raise Options.LimitLeaseFor", "limit", e.Key)
+			}
+		},
 	})
 	if err != nil {
 		return nil, err
