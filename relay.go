@@ -53,7 +53,7 @@ type Handlers struct {
 //
 // Regardless of Batch, one claim takes at most about 16 MiB of executions.
 //
-// If a relay cannot renew a lease for half of LeaseFor, it cancels the handler's context. Of the remaining time, half allows for
+// If renewals fail until only half of LeaseFor is left, the relay cancels the handler's context. Of the remaining time, half allows for
 // differences between clocks, and half lets the handler return before another relay takes over.
 //
 // For MaxAttempts, a relay counts the attempts of only the entry that is next in an execution's delivery order. For example, a new spawn

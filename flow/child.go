@@ -82,8 +82,8 @@ func startOrReplayChild[In, Out any](
 	return ch, result, c.deliverCheckpointError(started, id)
 }
 
-// startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no retries of its own: a
-// database error ends the activation.
+// startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no backoff of its own: a
+// database error that outlasts an election ends the activation.
 func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	a := c.activation
 	cp := &checkpoint{Name: runformat.ChildStartKind.Call(child.ID), Kind: runlog.KindResult, Attempts: 1}

@@ -55,7 +55,7 @@ type Options struct {
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
 	// LimitLeaseFor is how long the lease lasts under which an engine assigns the slots of a limit. If that engine crashes, the limit admits
-	// nothing for up to this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default is
+	// nothing for about this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default is
 	// 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
 	LimitLeaseFor time.Duration
 	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it

@@ -158,7 +158,7 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 		job.Done()
 	case err == nil:
 		sub.enqueueFinishRequest(job, d, statusCompleted, nil, took)
-	case !fromHandler && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome)):
+	case !fromHandler && (errors.Is(err, mongostore.ErrLeaseLost) || errors.Is(err, mongostore.ErrUnknownOutcome) && !runner.IsPostponed(err)):
 		sub.bus.reportLeaseLost(d, err)
 		job.Done()
 	case job.Context().Err() != nil, errors.Is(err, errHandlerNotStarted):
@@ -214,16 +214,25 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	if !sub.opts.Transactional {
 		return true, handler(ctx)
 	}
+	return sub.callInTransaction(ctx, d, handler)
+}
+
+// callInTransaction implements callHandler for a transactional handler. Once the handler has succeeded in time, an outage postpones the
+// delivery. A failed attempt could dead-letter it, although the handler has done nothing wrong.
+func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, handler func(context.Context) error) (bool, error) {
+	var fromHandler, hasSucceeded bool
 	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
-	var isHandlerLate bool
-	err = sub.bus.store.transactAndWake(ctx, txnRetries{store: sub.bus.store, holdsWorker: true}, func(ctx context.Context) error {
+	err := sub.bus.store.transactAndWake(ctx, txnRetries{store: sub.bus.store, holdsWorker: true}, func(ctx context.Context) error {
 		err := handler(ctx)
-		if fromHandler, isHandlerLate = err != nil, ctx.Err() != nil; fromHandler {
+		if fromHandler = err != nil; fromHandler {
 			return err
 		}
-		return sub.bus.store.Complete(ctx, d)
+		isInTime := ctx.Err() == nil
+		err = sub.bus.store.Complete(ctx, d) // fails for good if the handler has ignored an error that aborted the transaction
+		hasSucceeded = hasSucceeded || isInTime && (err == nil || mongox.IsTransient(err))
+		return err
 	})
-	if !fromHandler && !isHandlerLate && mongox.IsTransient(err) { // an election must not turn a success into a failed attempt
+	if hasSucceeded && mongox.IsTransient(err) {
 		err = runner.Postpone(lastingConflictRetryDelay, err)
 	}
 	return fromHandler, err

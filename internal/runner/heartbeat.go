@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/execstore/mongostore/internal/batch"
 	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
@@ -30,7 +32,7 @@ func RenewalFor(leaseFor time.Duration) time.Duration {
 	return max(leaseFor, leaseFor-leaseFor/4+electionAllowance)
 }
 
-// firstRenewalAge returns when a lease is first renewed after its claim. A shorter job costs no renewal.
+// firstRenewalAge returns when a lease is first renewed after its claim. A job of half that time costs no renewal.
 func (st *activeRunner[T]) firstRenewalAge() time.Duration {
 	return st.renewInterval() - (RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor)
 }
@@ -39,22 +41,20 @@ func (st *activeRunner[T]) renewInterval() time.Duration {
 	return max(st.cfg.LeaseFor/4, time.Millisecond)
 }
 
-// renewLeasesLoop renews the held leases until ctx ends.
+// renewLeasesLoop renews the held leases until ctx ends. Renewals overlap, because a locked document can block one until its timeout.
 func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
-	for isFailing := false; ctx.Err() == nil; {
-		began, timeout := time.Now(), st.renewInterval()
-		leases, next, firstCancellation := st.leasesToRenew(began)
-		if isFailing { // a command to a silent former primary must leave time for another
-			timeout = min(timeout, max(firstCancellation.Sub(began)/2, st.overdueRenewalAge()))
-		}
-		var err error
+	var renewals sync.WaitGroup
+	defer renewals.Wait()
+	for ctx.Err() == nil {
+		now := time.Now()
+		leases, timeout, next := st.takeLeasesToRenew(now)
 		if len(leases) > 0 {
-			next, err = began.Add(st.firstRenewalAge()/8), st.renewLeases(ctx, leases, timeout) // a pause, in case the renewal keeps failing
+			renewals.Go(func() {
+				st.renewLeases(ctx, leases, timeout)
+				st.retryFailedRenewals(leases, now)
+			})
+			continue
 		}
-		if err != nil && !isFailing {
-			st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
-		}
-		isFailing = err != nil
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Until(next)):
@@ -63,28 +63,48 @@ func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 	}
 }
 
-// leasesToRenew returns no leases before next, when the first is due. It then includes those that are nearly due, to save commands.
-func (st *activeRunner[T]) leasesToRenew(now time.Time) (leases []T, next, firstCancellation time.Time) {
+// takeLeasesToRenew returns no leases before next, when the first is due. It then includes those that are nearly due, to save commands.
+func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout time.Duration, next time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	next = now.Add(st.firstRenewalAge()) // for a lease that is yet to be claimed
+	timeout, next = st.renewInterval(), now.Add(st.firstRenewalAge()) // next allows for a lease that is yet to be claimed
 	for l, h := range st.heldLeases {
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
 		}
-		next, firstCancellation = earlierTime(next, h.renewAt), earlierTime(firstCancellation, h.cancelAt)
-		if h.renewAt.Sub(now) <= st.renewInterval()/8 {
+		if next = earlierTime(next, h.renewAt); h.renewAt.Sub(now) <= st.renewInterval()/8 {
 			leases = append(leases, l)
 		}
 	}
 	if next.After(now) {
-		leases = nil
+		return nil, 0, next
 	}
-	return leases, next, firstCancellation
+	for _, l := range leases {
+		h := st.heldLeases[l]
+		if h.renewAt = now.Add(st.renewInterval()); h.hasRenewalFailed { // a command to a silent former primary must leave time for another
+			timeout = min(timeout, max(h.cancelAt.Sub(now)/2, st.overdueRenewalAge()))
+		}
+	}
+	return leases, timeout, next
 }
 
-// renewLeases returns an error if the server has renewed none of the leases.
-func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout time.Duration) error {
+// retryFailedRenewals makes the leases due again that have not been renewed since began.
+func (st *activeRunner[T]) retryFailedRenewals(leases []T, began time.Time) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, l := range leases {
+		if h := st.heldLeases[l]; h != nil && h.cancelAt.Before(st.cancellationAfterRenewal(began)) {
+			h.hasRenewalFailed, h.renewAt = true, began.Add(st.firstRenewalAge()/8)
+			wait.TrySend(st.earlyRenewalSignal, struct{}{})
+		}
+	}
+}
+
+func (st *activeRunner[T]) cancellationAfterRenewal(sent time.Time) time.Time {
+	return sent.Add(RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor/2)
+}
+
+func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(mongox.WithPriority(ctx), timeout)
 	defer cancel()
 	renew := func() error { return st.renewTogether(ctx, leases) }
@@ -99,9 +119,8 @@ func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout 
 	case ctx.Err() == nil && len(leases) > 1 && st.source.ProbeServer(ctx) == nil:
 		st.renewSeparately(ctx, leases, time.Duration(st.writeLatency.Load()), func() {})
 	default:
-		return err
+		st.rateLimitedLog.Warn("mongostore: failed to extend leases", "leases", len(leases), "error", err)
 	}
-	return nil
 }
 
 // overdueRenewalAge returns how long a renewal can take on a server that is only as slow as it has been.
@@ -154,7 +173,7 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 	if unlessNothingSent(err) != nil {
 		return err
 	}
-	cancelAt := sent.Add(RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor/2)
+	cancelAt := st.cancellationAfterRenewal(sent)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, l := range leases {
@@ -168,7 +187,7 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 		if cancelAt.Before(h.cancelAt) { // a probe has renewed this lease more recently
 			continue
 		}
-		h.renewAt, h.cancelAt = sent.Add(st.renewInterval()), cancelAt
+		h.cancelAt, h.hasRenewalFailed = cancelAt, false
 		if h.expiryTimer.Stop() { // Stop returns false if the timer has just cancelled the job
 			h.expiryTimer.Reset(time.Until(cancelAt))
 		}

@@ -61,7 +61,7 @@ func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, late
 	cancelSharedIfHalfRenewed()
 	<-groupsEnded
 	if n := len(r.remaining()); n > 0 && !errors.Is(ctx.Err(), context.Canceled) {
-		st.cfg.Logger.Warn("mongostore: failed to extend leases", "leases", n, "error", r.lastErr)
+		st.rateLimitedLog.Warn("mongostore: failed to extend leases", "leases", n, "error", r.lastErr)
 	}
 }
 

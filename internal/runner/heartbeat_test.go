@@ -97,3 +97,22 @@ func TestAnOutageCancelsJobsHalfALeaseBeforeItsExpiry(t *testing.T) {
 		require.Equal(t, 15*time.Second, expiry-job.ended)
 	})
 }
+
+func TestABlockedRenewalDoesNotDelayThatOfAnotherJob(t *testing.T) {
+	t.Parallel()
+	simulate(t, ms, func(t *testing.T, src *fakeSource) {
+		src.election = func(context.Context) error {
+			if src.now() > 8*time.Second && src.now() < 20*time.Second {
+				return errors.New("not primary")
+			}
+			return nil
+		}
+		src.add(1, fakeJob{duration: time.Minute, unreachable: true})
+		src.run(t, runner.Config{})
+		time.Sleep(3 * time.Second)
+		other := src.add(1, fakeJob{duration: 30 * time.Second})
+		src.Notify()
+		src.await(other)
+		require.NoError(t, src.copyOf(other[0]).cause)
+	})
+}

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -128,7 +129,8 @@ type activeRunner[T comparable] struct {
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
 	nextDispatchAt         time.Time
 	writeLatency           atomic.Int64  // duration of the latest claim or renewal, in nanoseconds
-	earlyRenewalSignal     chan struct{} // signaled if claiming was so slow that the new leases need early renewal
+	earlyRenewalSignal     chan struct{} // signaled if a slow claim or a failed renewal has made leases due early
+	rateLimitedLog         *slog.Logger
 }
 
 // shutdownContexts holds the contexts of one call of Run or Drain, in the order in which a shutdown cancels them.
@@ -162,6 +164,7 @@ func (r *Runner[T]) run(ctx context.Context, claimWork func(*activeRunner[T]) er
 	defer unwatch()
 	st := &activeRunner[T]{
 		Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1),
+		rateLimitedLog: texts.RateLimited(r.cfg.Logger),
 	}
 	if !r.trySetActive(st) {
 		return ErrRunning

@@ -14,7 +14,8 @@ type heldLease[T any] struct {
 	// expiryTimer cancels the job unless the lease is renewed in time.
 	expiryTimer          *time.Timer
 	renewAt, cancelAt    time.Time // when the next renewal is due, and when expiryTimer fires
-	newWorkNotifications int       // number of Wake calls while the lease was held
+	hasRenewalFailed     bool
+	newWorkNotifications int // number of Wake calls while the lease was held
 }
 
 // newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
