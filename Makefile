@@ -7,6 +7,7 @@
 #   RUNS       runs of test/faults/flow and /limits  (default: 10000)
 #   TOPOLOGY   the server of test/race, /all, /core and /faults/flow and /limits:
 #              standalone, or for faults sharded     (default: replicaset)
+#   SIZE       of test/hosts; long is recorded       (default: each fault once)
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
 #   SUITE      another benchmark for bench/peers: members, slow or sustained
@@ -301,6 +302,17 @@ test/faults/limits: ## execute RUNS workflows with tickets while killing workers
 	@mkdir -p .bin && rm -f $(REPORT)
 	@MONGOSTORE_TEST_LIMITS_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestLimitsSurviveKills$$' $(TESTFLAGS) ./tests/faults
 
+.PHONY: test/hosts
+test/hosts: REPORT = $(if $(filter long,$(SIZE)),$(CURDIR)/.bin/faults-hosts.jsonl)
+test/hosts: ## run sagas with default settings on seven hosts under partitions and kills, and time the recovery; needs Linux, root and nft
+	@mkdir -p .bin && rm -f $(REPORT)
+	@MONGOSTORE_TEST_HOSTS=$(or $(SIZE),default) MONGOSTORE_TEST_REPORT=$(REPORT) \
+		$(TEST) hosts -timeout 90m -run '^TestAcrossHosts$$' $(TESTFLAGS) ./tests/faults
+
+.PHONY: test/hosts/bugs
+test/hosts/bugs: ## check that test/hosts detects write concern 1 and random idempotency keys
+	@MONGOSTORE_TEST_HOSTS=default $(TEST) hosts-bugs -timeout 30m -run '^TestHostsScenarioDetectsBugs$$' $(TESTFLAGS) ./tests/faults
+
 .PHONY: test/kills
 test/kills: ## run the tests that kill relay and bus processes, and record their results
 	@mkdir -p .bin
@@ -313,7 +325,7 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which test/faults*, test/kills and test/mutants left results
+reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which the targets above left results
 	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
 
 ## Benchmarks

@@ -68,6 +68,12 @@ func (r *report) write(out pages) error {
 	if len(r.limits) > 0 {
 		errs = append(errs, markdown.WriteBlock(out.reliability, "limits", r.limitsResults()))
 	}
+	if r.hosts != nil {
+		errs = append(errs,
+			markdown.WriteBlock(out.reliability, "hosts", r.hosts.results()),
+			markdown.WriteBlock(out.readme, "hosts-headline", markdown.Wrap(r.hosts.headline(), lineWidth)+"\n"),
+		)
+	}
 	if len(r.mutants) > 0 || len(r.faults) > 0 { // the summary counts the rows that are kept
 		errs = append(errs, r.writeMutants(out))
 	}

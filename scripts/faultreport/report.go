@@ -33,13 +33,14 @@ var faultKinds = []faultKind{
 	{kindSmallPool, "small connection pool"},
 }
 
-// record is one line of a report file. At most one of Fault, History, Mutant, Flow, Limits and ProcessKills is set.
+// record is one line of a report file. At most one of Fault, History, Mutant, Flow, Limits, Hosts and ProcessKills is set.
 type record struct {
 	Fault   string `json:"fault"`
 	History string `json:"history"`
 	Mutant  string `json:"mutant"`
 	Flow    string `json:"flow"`   // the topology; flowRecord has the other fields
 	Limits  string `json:"limits"` // like Flow
+	Hosts   int    `json:"hosts"`  // their number; hostsRecord has the other fields
 
 	Kind        string `json:"kind"`
 	Version     string `json:"version"`  // of MongoDB; set only on a sharded cluster
@@ -106,6 +107,7 @@ type report struct {
 	mutants           map[string]record     // the worst result of each mutant
 	flows             map[string]flowRecord // the last record of each topology
 	limits            map[string]string     // the paragraph for the last record of each topology
+	hosts             *hostsRecord          // the last record, or nil
 	kills             record                // the sum of the tests that kill relay and bus processes
 	durations         map[string]bool       // the DURATION settings of the runs
 }
@@ -143,6 +145,8 @@ func (r *report) addLine(line []byte) error {
 		return r.addFlow(rec.Flow, line)
 	case rec.Limits != "":
 		return r.addLimits(rec.Limits, line)
+	case rec.Hosts > 0:
+		return r.addHosts(line)
 	case rec.Mutant != "":
 		worst, seen := r.mutants[rec.Mutant]
 		if !seen || worst.Caught {

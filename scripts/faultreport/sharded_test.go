@@ -54,7 +54,7 @@ func newPage(t *testing.T) (generate func(records string) string) {
 	dir := t.TempDir()
 	page, file := filepath.Join(dir, "page.md"), filepath.Join(dir, "records.jsonl")
 	blocks := ""
-	for _, name := range []string{"summary", "faults", "histories", "mutants", "sharded", "flow", "flow-headline", "limits", "reliability"} {
+	for _, name := range strings.Fields("summary faults histories mutants sharded flow flow-headline limits hosts hosts-headline reliability") {
 		blocks += "<!-- " + name + ":begin -->\n<!-- " + name + ":end -->\n"
 	}
 	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))

@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -41,6 +42,8 @@ type Config struct {
 	CacheGB    float64  // WiredTiger cache size; defaults to 0.25
 	Args       []string // additional mongod arguments
 	ParentDir  string   // parent of the data directory; defaults to os.TempDir
+	IP         string   // the address to listen on; defaults to 127.0.0.1. If it is set, Process.SocketURI works too
+	Enter      []string // a command that executes mongod in the network namespace that has IP
 
 	configDB string // if set, Binary is a mongos, and this is the address of its config servers
 }
@@ -119,7 +122,10 @@ func startOnFreePort(ctx context.Context, cfg Config) (*Process, error) {
 func startOnPort(ctx context.Context, cfg Config, port int) (*Process, error) {
 	p := newProcess(port, cfg.ParentDir)
 	p.setName = cfg.ReplicaSet
-	if err := p.shell.start(p.dir, p.commandLine(cfg, port)); err != nil {
+	if cfg.IP != "" {
+		p.addr = net.JoinHostPort(cfg.IP, strconv.Itoa(port))
+	}
+	if err := p.shell.start(p.dir, slices.Concat(cfg.Enter, p.commandLine(cfg, port))); err != nil {
 		return nil, err
 	}
 	if err := p.launch(ctx); err != nil {
@@ -137,9 +143,13 @@ func newProcess(port int, dir string) *Process {
 }
 
 func (p *Process) commandLine(cfg Config, port int) []string {
+	addresses := "127.0.0.1"
+	if cfg.IP != "" {
+		addresses = cfg.IP + "," + p.socketPath()
+	}
 	command := []string{
 		cfg.Binary,
-		"--bind_ip", "127.0.0.1",
+		"--bind_ip", addresses,
 		"--port", strconv.Itoa(port),
 		"--nounixsocket",
 		"--quiet",
@@ -264,6 +274,13 @@ func (p *Process) Addr() string { return p.addr }
 func (p *Process) URI() string {
 	return "mongodb://" + p.addr + "/?directConnection=true&" + heartbeatOption
 }
+
+// SocketURI is like URI, but uses a Unix socket, which the server treats as its own loopback. It needs Config.IP.
+func (p *Process) SocketURI() string {
+	return strings.Replace(p.URI(), p.addr, url.QueryEscape(p.socketPath()), 1)
+}
+
+func (p *Process) socketPath() string { return filepath.Join(p.dir, "mongod.sock") }
 
 // heartbeatOption is added to every URI that this package builds. The driver's server selection can miss
 // a topology update (Topology.Subscribe reads before it registers) and then waits for the next

@@ -17,6 +17,8 @@ import (
 
 // Child is a copy of the test binary, in which TestMain runs a worker. The worker must exit when its standard input ends.
 type Child struct {
+	Command []string // if set before Start, the command line that executes the test binary
+
 	PID    int
 	Stdin  io.WriteCloser
 	Exited chan struct{} // closed when the process has exited and its output has been read
@@ -29,6 +31,9 @@ type Child struct {
 // Start starts the process with additional environment variables. If readOutput is not nil, it runs in a new goroutine.
 func (c *Child) Start(tb testing.TB, readOutput func(io.Reader), env ...string) {
 	c.tb, c.cmd, c.Exited = tb, exec.Command(os.Args[0]), make(chan struct{})
+	if c.Command != nil {
+		c.cmd = exec.Command(c.Command[0], c.Command[1:]...)
+	}
 	c.cmd.Env, c.cmd.Stderr, c.cmd.SysProcAttr = append(os.Environ(), env...), os.Stderr, childAttributes
 	stdout, err := c.cmd.StdoutPipe()
 	require.NoError(tb, err)
