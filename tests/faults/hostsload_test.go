@@ -106,7 +106,7 @@ func (c timedCall) effects() (all []effect) {
 	case tickWork:
 		all = append(all, effect{tickService, fmt.Sprint(c.began.Unix())})
 	case limitedWork:
-		for i := range parcelsPerRun {
+		for i := range c.parcels() {
 			all = append(all, effect{packService, fmt.Sprint(c.id(), "/", i)})
 		}
 	case eventWork:

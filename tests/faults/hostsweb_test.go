@@ -31,9 +31,8 @@ const (
 )
 
 const (
-	succeeded     = "DONE"
-	queueID       = "queue"
-	parcelsPerRun = packingConcurrency + 1
+	succeeded = "DONE"
+	queueID   = "queue"
 )
 
 // webCall is a line that asks the web process for one operation.
@@ -46,6 +45,14 @@ func (c webCall) id() string { return fmt.Sprint(c.Work, " ", c.Number) }
 
 // journalID is the execution that a commit changes.
 func (c webCall) journalID() string { return fmt.Sprint("journal ", c.Number/50) }
+
+// parcels is the number of steps of a limited run. Few runs exceed the quota, so that the limit soon clears a fault's backlog.
+func (c webCall) parcels() int {
+	if c.Number%4 == 0 {
+		return packingConcurrency + 1
+	}
+	return 1
+}
 
 // shopJournal is an execution that lists its commits.
 type shopJournal struct {
@@ -106,7 +113,7 @@ func (w web) perform(ctx context.Context, call webCall) (outcome string, err err
 		err := retryAfterFaults(func() error { return w.engine.Ask(ctx, queueID, appendRequest, id, id, &position) })
 		return strconv.Itoa(position), err
 	case limitedWork:
-		if err := retryAfterFaults(func() error { _, err := w.packing.Start(ctx, id, parcelsPerRun); return err }); err != nil {
+		if err := retryAfterFaults(func() error { _, err := w.packing.Start(ctx, id, call.parcels()); return err }); err != nil {
 			return "", err
 		}
 		return awaitStatus(ctx, w.packing.Handle(id))

@@ -26,7 +26,7 @@ const (
 	shopDatabase                    = "shop"
 	tallyCollection, rawCollection  = "tally", "raw"
 	sharedHandler                   = "mailer"
-	shopWorkers, packingConcurrency = 3, 3
+	shopWorkers, packingConcurrency = 3, 4
 	tickInterval                    = 2 * time.Second
 )
 
@@ -126,7 +126,7 @@ func packParcels(c *flow.Context, parcels int) (bool, error) {
 		a := timedAttempt{Run: c.RunID(), Step: strconv.Itoa(i), Limit: workLimit, Activation: activation}
 		return flow.Do(c, a.Step, func(ctx context.Context) error {
 			end := measure(ctx, a)
-			time.Sleep(400 * time.Millisecond)
+			time.Sleep(300 * time.Millisecond)
 			err := callBankInStep(ctx, packService, a.Run+"/"+a.Step, false)
 			end(err)
 			return err
