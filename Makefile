@@ -7,7 +7,7 @@
 #   RUNS       runs of test/faults/flow and /limits  (default: 10000)
 #   TOPOLOGY   the server of test/race, /all, /core and /faults/flow and /limits:
 #              standalone, or for faults sharded     (default: replicaset)
-#   SIZE       of test/hosts; long is recorded       (default: each fault once)
+#   HOSTS      long makes test/hosts inject 30 faults, and record the result
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
 #   SUITE      another benchmark for bench/peers: members, slow or sustained
@@ -303,10 +303,10 @@ test/faults/limits: ## execute RUNS workflows with tickets while killing workers
 	@MONGOSTORE_TEST_LIMITS_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestLimitsSurviveKills$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: test/hosts
-test/hosts: REPORT = $(if $(filter long,$(SIZE)),$(CURDIR)/.bin/faults-hosts.jsonl)
+test/hosts: REPORT = $(if $(filter long,$(HOSTS)),$(CURDIR)/.bin/faults-hosts.jsonl)
 test/hosts: ## run sagas with default settings on seven hosts under partitions and kills, and time the recovery; needs Linux, root and nft
 	@mkdir -p .bin && rm -f $(REPORT)
-	@MONGOSTORE_TEST_HOSTS=$(or $(SIZE),default) MONGOSTORE_TEST_REPORT=$(REPORT) \
+	@MONGOSTORE_TEST_HOSTS=$(or $(HOSTS),default) MONGOSTORE_TEST_REPORT=$(REPORT) \
 		$(TEST) hosts -timeout 90m -run '^TestAcrossHosts$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: test/hosts/bugs

@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -54,7 +55,8 @@ func newPage(t *testing.T) (generate func(records string) string) {
 	dir := t.TempDir()
 	page, file := filepath.Join(dir, "page.md"), filepath.Join(dir, "records.jsonl")
 	blocks := ""
-	for _, name := range strings.Fields("summary faults histories mutants sharded flow flow-headline limits hosts hosts-headline reliability") {
+	const names = "summary faults histories mutants sharded flow flow-headline limits hosts hosts-headline reliability"
+	for name := range strings.FieldsSeq(names) {
 		blocks += "<!-- " + name + ":begin -->\n<!-- " + name + ":end -->\n"
 	}
 	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))

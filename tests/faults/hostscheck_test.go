@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -17,9 +16,7 @@ import (
 
 // check stops the load, and compares the outcomes that the callers saw with the bank's ledger and the stored data.
 func (s *hostsScenario) check() {
-	s.load.stop()
-	s.load.submitters.Wait()
-	s.awaitRecovery("the last operation", time.Now())
+	s.load.finish()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 3*mongotest.Timeout)
 	defer cancel()
 
@@ -46,7 +43,9 @@ func (s *hostsScenario) check() {
 	if stats.Dead+stats.Failing > 0 {
 		s.violate("runs are dead-lettered or failing: %+v", stats)
 	}
-	s.t.Logf("%+v", *s.record)
+	r := s.record
+	s.t.Logf("%d faults, %d operations, %d orders, %d refunds, %d runs rolled back, %d violations",
+		r.countFaults(), r.Operations, r.Orders, r.Refunds, r.RolledBack, r.Violations)
 }
 
 func (s *hostsScenario) violate(format string, args ...any) {

@@ -73,7 +73,7 @@ func (s *hostsScenario) cutOffPrimary(*heldCall) time.Time {
 	return time.Now()
 }
 
-// awaitFailover shows that the clients find the new primary without a word from the old one.
+// awaitFailover shows that the clients find the new primary although the old one stays silent.
 func (s *hostsScenario) awaitFailover(old int) {
 	began := time.Now()
 	s.await("an election", func() bool { return s.findPrimary(old) >= 0 })
@@ -142,9 +142,17 @@ func (s *hostsScenario) killWorker(held *heldCall) time.Time {
 	return ended
 }
 
-func (s *hostsScenario) forgetConnections(*heldCall) time.Time {
+// forgetConnections also shows that the fault has an effect, which no election or takeover does here.
+func (s *hostsScenario) forgetConnections(held *heldCall) time.Time {
 	s.network.Forget(append([]*netns.Host{s.webHost}, s.workerHosts...), s.memberHosts)
-	return time.Now()
+	ended := time.Now()
+	held.released.open()
+	s.await("a write of the plain driver to hang", func() bool {
+		return slices.ContainsFunc(s.load.snapshot(), func(c timedCall) bool {
+			return c.Work == rawWork && c.ended.IsZero() && time.Since(c.began) > slowAfter
+		})
+	})
+	return ended
 }
 
 func (s *hostsScenario) awaitTakeover(held *heldCall) {

@@ -124,6 +124,16 @@ func (l *hostsLoad) snapshot() []timedCall {
 	return slices.Clone(l.calls)
 }
 
+// finish submits no more work, and waits at most recoveryLimit for the rest.
+func (l *hostsLoad) finish() {
+	l.stop()
+	l.submitters.Wait()
+	isPending := func(c timedCall) bool { return c.ended.IsZero() && !c.isOverdue }
+	for began := time.Now(); slices.ContainsFunc(l.snapshot(), isPending) && time.Since(began) < recoveryLimit; {
+		time.Sleep(pollInterval)
+	}
+}
+
 // hasFinishedOrderSince reports whether an order that began after t has finished.
 func (l *hostsLoad) hasFinishedOrderSince(t time.Time) bool {
 	return slices.ContainsFunc(l.snapshot(), func(c timedCall) bool { return c.isOrder() && c.began.After(t) && !c.ended.IsZero() })
