@@ -38,7 +38,11 @@ type hostsFaultRecord struct {
 func newHostsRecord() *hostsRecord {
 	r := &hostsRecord{Hosts: 2*shopWorkers + 1, Work: slices.Concat(kindsOfWork, []string{allWorkers})}
 	for _, fault := range hostsFaults {
-		r.Faults = append(r.Faults, hostsFaultRecord{Name: fault.name, Recovery: map[string]float64{}})
+		recovery := map[string]float64{}
+		for _, work := range r.Work {
+			recovery[work] = 0 // work without a slow operation gets no other value
+		}
+		r.Faults = append(r.Faults, hostsFaultRecord{Name: fault.name, Recovery: recovery})
 	}
 	return r
 }
