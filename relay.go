@@ -208,13 +208,13 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 		store: s, handlers: h, cfg: cfg, pollIntervalWhileListening: listeningPollInterval,
 		retryPolicy: runner.NewRetryPolicy(cfg.MaxAttempts, cfg.GiveUpAfter, cfg.Backoff), rateLimitedLog: texts.RateLimited(s.cfg.Logger),
 	}
-	r.leaseFinisher.init(s, cfg.LeaseFor)
 	scheduling := runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
 		MinClaimInterval: s.minClaimInterval,
 	}
 	r.runner = runner.New[*Lease](relayLeaseSource{r}, scheduling)
+	r.leaseFinisher.init(s, r.runner.RetryPeriod)
 	return r, nil
 }
 

@@ -237,7 +237,7 @@ func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliver
 	ctx, release := wait.Detach(sc.schedulerJob.Context())
 	defer release()
 	write := func() error { return r.store.deadLetterEntry(ctx, f.entryKey, f.err, true) }
-	switch err := mongox.RetryTransient(ctx, r.cfg.LeaseFor, write); {
+	switch err := mongox.RetryTransient(ctx, r.runner.RetryPeriod(), write); {
 	case isDocumentFull(err):
 		p.deadLetterThatDidNotFit = cmp.Or(p.deadLetterThatDidNotFit, &f)
 	case err != nil:

@@ -17,8 +17,8 @@ import (
 // leaseFinisher batches a relay's writes that complete, retry or release leases, to save round trips.
 type leaseFinisher struct {
 	runner.Batcher[*leaseFinishRequest]
-	store    *Store
-	leaseFor time.Duration
+	store       *Store
+	retryPeriod func() time.Duration
 }
 
 type leaseFinishRequest struct {
@@ -42,8 +42,8 @@ func (r *leaseFinishRequest) report(isLost bool, err error) {
 
 const maxLeasesPerFinishBatch = 200
 
-func (f *leaseFinisher) init(s *Store, leaseFor time.Duration) {
-	f.store, f.leaseFor = s, leaseFor
+func (f *leaseFinisher) init(s *Store, retryPeriod func() time.Duration) {
+	f.store, f.retryPeriod = s, retryPeriod
 	f.Send, f.MaxBatch, f.AwaitsBursts = f.sendBatch, maxLeasesPerFinishBatch, s.finishesAwaitBursts
 	f.OverdueAfter = func() time.Duration { return max(s.cfg.OpTimeout/8, s.claims.timeoutForLockWaitAndWrite()) }
 }
@@ -56,7 +56,7 @@ func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdat
 // sendBatch finishes the leases, and reports a result for each request.
 func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 	ctx := withoutSession(requests[len(requests)-1].ctx)
-	_ = mongox.RetryTransient(ctx, f.leaseFor, func() (err error) { // each request has its own error
+	_ = mongox.RetryTransient(ctx, f.retryPeriod(), func() (err error) { // each request has its own error
 		f.finishAll(ctx, requests, f.OverdueAfter())
 		requests = withoutResult(requests)
 		for _, req := range requests {
@@ -79,7 +79,7 @@ func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
 // finishAll finishes the leases in one batch. If the batch times out or is blocked, it is sent again, because the connection may be
 // dead. The leases are finished individually only if it is blocked again, or if just one lease is left.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
-	var sendAlone bool
+	sendAlone, isRepeat := false, requests[0].update.mayBeApplied // a repeat must not occupy the pool again during an outage
 	finishRest := func() (err error) {
 		if requests = withoutResult(requests); len(requests) > 0 {
 			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
@@ -87,7 +87,7 @@ func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRe
 		return err
 	}
 	err := mongox.RetryWhileOverloaded(ctx, finishRest)
-	if sendAlone = sendAlone || mongo.IsTimeout(err); sendAlone {
+	if sendAlone = sendAlone || mongo.IsTimeout(err) && !isRepeat; sendAlone {
 		if requests = withoutResult(requests); len(requests) > 1 {
 			err = mongox.RetryWhileOverloaded(ctx, finishRest)
 		}

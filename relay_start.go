@@ -23,7 +23,9 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 		if isLast && r.retryPolicy.StoresEveryStart {
 			start.FinalID = d.entry.EntryID()
 		}
-		err = mongox.RetryTransient(job.Context(), r.cfg.LeaseFor, func() error { return r.store.storeAttemptStart(job.Context(), l, start) })
+		err = mongox.RetryTransient(job.Context(), r.runner.RetryPeriod(), func() error {
+			return r.store.storeAttemptStart(job.Context(), l, start)
+		})
 		if err == nil {
 			l.handlerNotYetStarted, p.deliveredUnackedKeys = false, nil
 		} else if !job.Lost() { // otherwise the release reports the loss

@@ -102,7 +102,7 @@ func (sub *subscription) IsSharded() bool { return sub.bus.store.routing().IsSha
 // Release makes claimed deliveries whose handler never started pending again, and calls done for each.
 func (sub *subscription) Release(ctx context.Context, ds []*Delivery, done func(*Delivery)) {
 	var lost []*Delivery
-	err := retryOutcomeWrite(ctx, sub.bus.cfg.LeaseFor, defaultOpTimeout, func(ctx context.Context) (err error) {
+	err := retryOutcomeWrite(ctx, sub.runner.RetryPeriod(), defaultOpTimeout, func(ctx context.Context) (err error) {
 		lost, err = sub.bus.store.returnAllToPending(ctx, ds, fieldsToUndoClaim())
 		return err
 	})
@@ -183,7 +183,7 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	detached, release := wait.Detach(ctx)
 	defer release()
 	start := kv("$set", kv("runs", int64(d.handlerCallCount), "deaths", int64(d.consecutiveCrashes)))
-	return mongox.RetryTransient(ctx, sub.bus.cfg.LeaseFor, func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
+	return mongox.RetryTransient(ctx, sub.runner.RetryPeriod(), func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
 }
 
 // callHandler calls the handler. A transactional handler runs in a transaction that also completes the
@@ -254,8 +254,8 @@ func (sub *subscription) suspendLeaseRenewal(ctx context.Context, d *Delivery) e
 		}
 	}
 	if need := sub.opts.Timeout + leaseMarginAfterHandlerTimeout; d.Until.Sub(sub.bus.store.now()) < need {
-		leaseFor := sub.bus.cfg.LeaseFor
-		return mongox.RetryTransient(ctx, leaseFor, func() error { return sub.bus.store.Extend(ctx, d, max(need, leaseFor)) })
+		extend := func() error { return sub.bus.store.Extend(ctx, d, max(need, sub.bus.cfg.LeaseFor)) }
+		return mongox.RetryTransient(ctx, sub.runner.RetryPeriod(), extend)
 	}
 	return nil
 }
@@ -306,7 +306,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	}
 	failing = append(failing, kv("postponed", postponed)...)
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
-	if err := retryOutcomeWrite(job.CleanupContext(), sub.bus.cfg.LeaseFor, defaultOpTimeout, write); err != nil {
+	if err := retryOutcomeWrite(job.CleanupContext(), sub.runner.RetryPeriod(), defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)
 		return
 	}
@@ -321,7 +321,7 @@ func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
 	var period time.Duration // a shutdown does not wait for an unavailable server
 	if job.Lost() {
-		period = sub.bus.cfg.LeaseFor
+		period = sub.runner.RetryPeriod()
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
 	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
@@ -350,7 +350,8 @@ type queuedFinishRequest struct {
 
 // sendFinishBatch completes or dead-letters deliveries in one command, and wakes handlers that this unblocks.
 func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
-	err := retryOutcomeWrite(batch[len(batch)-1].shutdownCtx, b.cfg.LeaseFor, defaultOpTimeout, func(ctx context.Context) error {
+	last := batch[len(batch)-1]
+	err := retryOutcomeWrite(last.shutdownCtx, last.sub.runner.RetryPeriod(), defaultOpTimeout, func(ctx context.Context) error {
 		return b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
 	})
 	var lost *mongostore.LeaseLostError

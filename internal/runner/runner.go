@@ -109,7 +109,7 @@ func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 // Run processes work until ctx ends. It then releases the leases that have not started, cancels running
 // handlers after StopTimeout, and waits for them to return.
 func (r *Runner[T]) Run(ctx context.Context) error {
-	return r.run(ctx, func(st *activeRunner[T]) error {
+	return r.run(ctx, false, func(st *activeRunner[T]) error {
 		st.claimLoop(ctx)
 		return nil
 	})
@@ -117,13 +117,25 @@ func (r *Runner[T]) Run(ctx context.Context) error {
 
 // Drain processes work until nothing is due. It stops at the first claim error and returns it.
 func (r *Runner[T]) Drain(ctx context.Context) error {
-	return r.run(ctx, func(st *activeRunner[T]) error { return st.claimUntilIdle(ctx) })
+	return r.run(ctx, true, func(st *activeRunner[T]) error { return st.claimUntilIdle(ctx) })
+}
+
+// RetryPeriod returns how long to retry a write under a lease after transient errors. That is as long as the lease lasts, except that a
+// long lease must not keep Drain from returning during an outage.
+func (r *Runner[T]) RetryPeriod() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.active != nil && r.active.isDrain {
+		return min(r.cfg.LeaseFor, DefaultLeaseFor)
+	}
+	return r.cfg.LeaseFor
 }
 
 // activeRunner is the state of a Runner during one call of Run or Drain.
 type activeRunner[T comparable] struct {
 	*Runner[T]
 	*shutdownContexts
+	isDrain                bool
 	policy                 *schedulingPolicy[*heldLease[T]]
 	activeLeasesAndWorkers sync.WaitGroup // counts held leases, reservations and worker goroutines
 	dispatchTimer          *time.Timer    // calls dispatchLeases at nextDispatchAt
@@ -159,12 +171,12 @@ func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdow
 	})
 }
 
-func (r *Runner[T]) run(ctx context.Context, claimWork func(*activeRunner[T]) error) error {
+func (r *Runner[T]) run(ctx context.Context, isDrain bool, claimWork func(*activeRunner[T]) error) error {
 	stop, unwatch := newShutdownContexts(ctx, r.cfg.StopTimeout)
 	defer unwatch()
 	st := &activeRunner[T]{
 		Runner: r, shutdownContexts: stop, policy: newSchedulingPolicy[*heldLease[T]](r.cfg), earlyRenewalSignal: make(chan struct{}, 1),
-		rateLimitedLog: texts.RateLimited(r.cfg.Logger),
+		rateLimitedLog: texts.RateLimited(r.cfg.Logger), isDrain: isDrain,
 	}
 	if !r.trySetActive(st) {
 		return ErrRunning
