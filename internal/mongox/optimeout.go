@@ -2,10 +2,12 @@ package mongox
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -55,11 +57,22 @@ func (r *Retrier) Try(ctx context.Context, fn func(context.Context) error) (isCu
 	return r.timeouts.Load() > before && mongo.IsTimeout(err), err
 }
 
-// Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has no deadline,
-// has a session, or is already marked.
+type workerKey struct{}
+
+// ForWorker marks the context of a handler. An election can outlast the timeout of a command, and must not make the handler fail.
+func ForWorker(ctx context.Context) context.Context { return context.WithValue(ctx, workerKey{}, true) }
+
+// Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has a session or is
+// already marked. Without a deadline, it repeats fn only once, and only if a worker has found no server.
 func Retry(ctx context.Context, fn func(context.Context) error) error {
+	if mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
+		return fn(ctx)
+	}
 	deadline, hasDeadline := ctx.Deadline()
-	if !hasDeadline || mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
+	if !hasDeadline {
+		if err := fn(ctx); !foundNoServer(err) || ctx.Value(workerKey{}) == nil || ctx.Err() != nil {
+			return err
+		}
 		return fn(ctx)
 	}
 	for r := new(Retrier); ; {
@@ -68,6 +81,11 @@ func Retry(ctx context.Context, fn func(context.Context) error) error {
 			return err
 		}
 	}
+}
+
+// foundNoServer is false for an unknown outcome, whatever its cause, because another call could replace it with a plain failure.
+func foundNoServer(err error) bool {
+	return err != nil && errors.As(err, new(topology.ServerSelectionError)) && !errors.As(err, new(interface{ OutcomeUnknown() }))
 }
 
 // RetryValue is like Retry, for a function with a result.

@@ -89,6 +89,9 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	}
 	var subtests concurrentSubtests
 	defer subtests.Wait()
+	subtests.run(t, "no server/a handler updates an execution", func(t *testing.T) {
+		handlerUpdatesDuringElection(t, newElection(t, cluster, "update", electionSymptoms["no server"]))
+	})
 	var databases atomic.Int64
 	for symptomName, symptom := range electionSymptoms {
 		for name, scenario := range scenarios {
@@ -169,13 +172,34 @@ func (e *election) runBus(
 
 func startRelay(t *testing.T, e *election, maxAttempts int, handle func() error, observe func(mongostore.RelayEvent)) func() int {
 	t.Helper()
-	store := e.store(t)
+	cfg := mongostore.RelayConfig{MaxAttempts: maxAttempts, Observe: observe}
+	return e.runRelay(t, e.store(t), cfg, func(context.Context) error { return handle() })
+}
+
+func handlerUpdatesDuringElection(t *testing.T, e *election) {
+	t.Helper()
+	store, events := e.store(t), make(chan string, 100)
+	cfg := mongostore.RelayConfig{MaxAttempts: 1, Observe: func(event mongostore.RelayEvent) { events <- event.What }}
+	e.runRelay(t, store, cfg, func(ctx context.Context) error {
+		e.begin()
+		change := func(*mongostore.Changes) error { return nil }
+		_, err := store.Update(ctx, "x", &struct{ mongostore.Header }{}, mongostore.UpdateOptions{}, change)
+		return err
+	})
+	require.Equal(t, "claimed", mongotest.Receive(t, events))
+	require.Equal(t, "delivered", mongotest.Receive(t, events))
+}
+
+func (e *election) runRelay(
+	t *testing.T, store *mongostore.Store, cfg mongostore.RelayConfig, handle func(context.Context) error,
+) func() int {
+	t.Helper()
 	require.NoError(t, store.Setup(t.Context()))
 	changes := mongostore.Changes{Emits: []mongostore.Emit{{Event: json.RawMessage(`1`)}}}
 	_, err := store.Commit(t.Context(), &struct{ mongostore.Header }{mongostore.Header{ID: "x"}}, changes)
 	require.NoError(t, err)
-	handlers := mongostore.Handlers{Outbox: func(context.Context, mongostore.OutboxEntry) error { return handle() }}
-	relay, err := store.NewRelay(handlers, mongostore.RelayConfig{MaxAttempts: maxAttempts, Observe: observe})
+	handlers := mongostore.Handlers{Outbox: func(ctx context.Context, _ mongostore.OutboxEntry) error { return handle(ctx) }}
+	relay, err := store.NewRelay(handlers, cfg)
 	require.NoError(t, err)
 	mongotest.RunInBackground(t, relay.Run)
 	exists := map[string]any{"$exists": true}
