@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/testenv/mongod"
@@ -201,7 +200,8 @@ func (s *hostsScenario) startProcess(host *netns.Host, env ...string) *mongotest
 func (s *hostsScenario) readEvents(stdout io.Reader) {
 	for events := json.NewDecoder(stdout); events.More(); {
 		var e flowEvent
-		if !assert.NoError(s.t, events.Decode(&e), "reading the events of a process") {
+		if err := events.Decode(&e); err != nil {
+			s.t.Errorf("reading the events of a process: %v", err)
 			return
 		}
 		if e.Timed != nil {
