@@ -70,7 +70,8 @@ func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 
 // findOneForCaller is like findOne, but reads through readerByID, because the result is returned to the user.
 func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	return mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) { return s.tryFindOneForCaller(ctx, filter, fields) })
+	find := func(ctx context.Context) (bson.Raw, error) { return s.tryFindOneForCaller(ctx, filter, fields) }
+	return mongox.RetryCall(ctx, s.cfg.OpTimeout, find)
 }
 
 func (s *Store) tryFindOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
@@ -85,7 +86,7 @@ func (s *Store) tryFindOneForCaller(ctx context.Context, filter, fields any) (bs
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
 func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	return mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) {
+	return mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (bson.Raw, error) {
 		ctx, cancel := s.withOpTimeout(ctx)
 		defer cancel()
 		return findOneWithRetry(ctx, s.executions.Collection, filter, fields)

@@ -136,7 +136,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 }
 
 func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *document.Contents, inTransaction bool) (*commitAttempt, error) {
-	a, err := mongox.RetryValue(ctx, func(ctx context.Context) (*commitAttempt, error) {
+	a, err := mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (*commitAttempt, error) {
 		a, err := s.prepareCommitAttempt(ctx, h, contents, inTransaction)
 		switch {
 		case err != nil:

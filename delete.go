@@ -45,7 +45,10 @@ func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 		return err
 	}
 	s.leaseScopeFor(ctx, id).invalidateCache() // a relay must not deliver cached events of the deleted execution
-	return mongox.Retry(ctx, func(ctx context.Context) error { return s.deleteAndResolveOutcome(ctx, id, version, inTransaction) })
+	_, err = mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (any, error) {
+		return nil, s.deleteAndResolveOutcome(ctx, id, version, inTransaction)
+	})
+	return err
 }
 
 func (s *Store) deleteAndResolveOutcome(ctx context.Context, id string, version int64, inTransaction bool) error {

@@ -176,9 +176,6 @@ func (e *unknownOutcomeError) Error() string {
 	return msg
 }
 
-// OutcomeUnknown lets package mongox recognize the error.
-func (*unknownOutcomeError) OutcomeUnknown() {}
-
 func (e *unknownOutcomeError) Is(target error) bool { return target == ErrUnknownOutcome }
 
 func (e *unknownOutcomeError) Unwrap() []error {

@@ -73,7 +73,7 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 			return false, err
 		}
 		if seen = document.HasProcessed(doc, eventID); seen && !inSession {
-			found, err := mongox.RetryValue(ctx, func(ctx context.Context) (bool, error) {
+			found, err := mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (bool, error) {
 				return s.awaitDocumentDurable(ctx, document.HandledFilter(id, eventID), id)
 			})
 			if err != nil {
@@ -105,7 +105,7 @@ func (s *Store) readExecution(ctx context.Context, request loadRequest) (bson.Ra
 	if err := validateRequiredText("id", request.id); err != nil {
 		return nil, err
 	}
-	doc, err := mongox.RetryValue(ctx, func(ctx context.Context) (bson.Raw, error) { return s.readForLoad(ctx, request) })
+	doc, err := mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (bson.Raw, error) { return s.readForLoad(ctx, request) })
 	if doc == nil && err == nil {
 		return nil, &opError{op: "load", executionID: request.id, sentinel: ErrNotFound}
 	}

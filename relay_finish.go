@@ -77,7 +77,7 @@ func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
 }
 
 // finishAll finishes the leases in one batch. If the batch times out or is blocked, it is sent again, because the connection may be
-// dead. The leases are finished individually only if it is blocked again, or if just one lease is left.
+// dead. The leases are finished individually only if it is blocked again, or on the first try if just one lease is left.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
 	sendAlone, isRepeat := false, requests[0].update.mayBeApplied // a repeat must not occupy the pool again during an outage
 	finishRest := func() (err error) {

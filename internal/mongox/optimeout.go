@@ -2,12 +2,10 @@ package mongox
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 
 	"github.com/execstore/mongostore/internal/wait"
 )
@@ -57,22 +55,11 @@ func (r *Retrier) Try(ctx context.Context, fn func(context.Context) error) (isCu
 	return r.timeouts.Load() > before && mongo.IsTimeout(err), err
 }
 
-type workerKey struct{}
-
-// ForWorker marks the context of a handler. An election can outlast the timeout of a command, and must not make the handler fail.
-func ForWorker(ctx context.Context) context.Context { return context.WithValue(ctx, workerKey{}, true) }
-
-// Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has a session or is
-// already marked. Without a deadline, it repeats fn only once, and only if a worker has found no server.
+// Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has no deadline,
+// has a session, or is already marked.
 func Retry(ctx context.Context, fn func(context.Context) error) error {
-	if mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
-		return fn(ctx)
-	}
 	deadline, hasDeadline := ctx.Deadline()
-	if !hasDeadline {
-		if err := fn(ctx); !foundNoServer(err) || ctx.Value(workerKey{}) == nil || ctx.Err() != nil {
-			return err
-		}
+	if !hasDeadline || mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
 		return fn(ctx)
 	}
 	for r := new(Retrier); ; {
@@ -83,11 +70,6 @@ func Retry(ctx context.Context, fn func(context.Context) error) error {
 	}
 }
 
-// foundNoServer is false for an unknown outcome, whatever its cause, because another call could replace it with a plain failure.
-func foundNoServer(err error) bool {
-	return err != nil && errors.As(err, new(topology.ServerSelectionError)) && !errors.As(err, new(interface{ OutcomeUnknown() }))
-}
-
 // RetryValue is like Retry, for a function with a result.
 func RetryValue[T any](ctx context.Context, fn func(context.Context) (T, error)) (value T, err error) {
 	err = Retry(ctx, func(ctx context.Context) error {
@@ -95,6 +77,22 @@ func RetryValue[T any](ctx context.Context, fn func(context.Context) (T, error))
 		return err
 	})
 	return value, err
+}
+
+type workerKey struct{}
+
+// ForWorker marks the context of a handler for RetryCall.
+func ForWorker(ctx context.Context) context.Context { return context.WithValue(ctx, workerKey{}, true) }
+
+// RetryCall is like RetryValue, for a call that a handler can make. An election outlasts one command, and must not make the handler
+// fail. So a handler's ctx without a deadline gets the time for three tries, the last of which begins after the election.
+func RetryCall[T any](ctx context.Context, opTimeout time.Duration, fn func(context.Context) (T, error)) (T, error) {
+	if ctx.Value(workerKey{}) == nil || mongo.SessionFromContext(ctx) != nil {
+		return RetryValue(ctx, fn)
+	}
+	ctx, cancel := wait.WithDefaultTimeout(ctx, max((1+2+1)*opTimeout, opTimeout)) // max guards against an overflow
+	defer cancel()
+	return RetryValue(ctx, fn)
 }
 
 // WithOpTimeout applies the timeout d of one command, unless ctx has a deadline and no mark.

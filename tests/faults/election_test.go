@@ -74,6 +74,7 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	scenarios := map[string]func(*testing.T, *election){
 		"a step is running":                stepRunsDuringElection,
+		"a handler loads and commits":      handlerCallsTheStoreDuringElection,
 		"a child starts":                   childStartsAsElectionBegins,
 		"a step fails":                     stepFailsAsElectionBegins,
 		"a step emits":                     stepEmitsDuringElection,
@@ -89,9 +90,6 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	}
 	var subtests concurrentSubtests
 	defer subtests.Wait()
-	subtests.run(t, "no server/a handler updates an execution", func(t *testing.T) {
-		handlerUpdatesDuringElection(t, newElection(t, cluster, "update", electionSymptoms["no server"]))
-	})
 	var databases atomic.Int64
 	for symptomName, symptom := range electionSymptoms {
 		for name, scenario := range scenarios {
@@ -176,15 +174,23 @@ func startRelay(t *testing.T, e *election, maxAttempts int, handle func() error,
 	return e.runRelay(t, e.store(t), cfg, func(context.Context) error { return handle() })
 }
 
-func handlerUpdatesDuringElection(t *testing.T, e *election) {
+// There are enough calls for some to share a batch.
+func handlerCallsTheStoreDuringElection(t *testing.T, e *election) {
 	t.Helper()
+	const calls = 24
+	type execution struct{ mongostore.Header }
 	store, events := e.store(t), make(chan string, 100)
 	cfg := mongostore.RelayConfig{MaxAttempts: 1, Observe: func(event mongostore.RelayEvent) { events <- event.What }}
 	e.runRelay(t, store, cfg, func(ctx context.Context) error {
 		e.begin()
-		change := func(*mongostore.Changes) error { return nil }
-		_, err := store.Update(ctx, "x", &struct{ mongostore.Header }{}, mongostore.UpdateOptions{}, change)
-		return err
+		errs := make([]error, calls)
+		var running sync.WaitGroup
+		for i := 0; i < calls; i += 2 {
+			running.Go(func() { errs[i] = store.Load(ctx, "x", &execution{}) })
+			running.Go(func() { _, errs[i+1] = store.Commit(ctx, &execution{mongostore.Header{ID: fmt.Sprint(i)}}, mongostore.Changes{}) })
+		}
+		running.Wait()
+		return errors.Join(errs...)
 	})
 	require.Equal(t, "claimed", mongotest.Receive(t, events))
 	require.Equal(t, "delivered", mongotest.Receive(t, events))
