@@ -205,8 +205,10 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 	_, hasDeadline := ctx.Deadline()
 	var backoff mongox.Backoff
 	for began := time.Now(); ; { // at worst a retry leaves a gap in the numbers
+		tryBegan := time.Now()
 		err := mongox.Retry(ctx, func(ctx context.Context) error { return s.tryAllocateSequenceNumbers(ctx, a, count) })
-		isCutShort := hasDeadline && mongo.IsTimeout(err) && !mongox.IsNotSent(err) // a shared increment has Config.OpTimeout as its limit
+		// A shared increment has Config.OpTimeout as its limit. An earlier failure to find a server is due to the client's own timeout.
+		isCutShort := hasDeadline && mongo.IsTimeout(err) && (!mongox.IsNotSent(err) || time.Since(tryBegan) >= s.cfg.OpTimeout)
 		mayRetry := isCutShort || mongox.IsOverloaded(err) && time.Since(began) <= s.cfg.OpTimeout
 		if !mayRetry || ctx.Err() != nil || !backoff.Wait(ctx, err, 0) {
 			return err

@@ -74,7 +74,7 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	scenarios := map[string]func(*testing.T, *election){
 		"a step is running":                stepRunsDuringElection,
-		"a handler loads and commits":      handlerCallsTheStoreDuringElection,
+		"a handler loads and commits":      func(t *testing.T, e *election) { t.Helper(); handlerCallsTheStoreDuringElection(t, e, nil) },
 		"a child starts":                   childStartsAsElectionBegins,
 		"a step fails":                     stepFailsAsElectionBegins,
 		"a step emits":                     stepEmitsDuringElection,
@@ -90,6 +90,10 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 	}
 	var subtests concurrentSubtests
 	defer subtests.Wait()
+	subtests.run(t, "no server/a handler allocates sequence numbers", func(t *testing.T) {
+		emits := []mongostore.Emit{{Event: json.RawMessage(`2`)}}
+		handlerCallsTheStoreDuringElection(t, newElection(t, cluster, "emits", electionSymptoms["no server"]), emits)
+	})
 	var databases atomic.Int64
 	for symptomName, symptom := range electionSymptoms {
 		for name, scenario := range scenarios {
@@ -175,19 +179,28 @@ func startRelay(t *testing.T, e *election, maxAttempts int, handle func() error,
 }
 
 // There are enough calls for some to share a batch.
-func handlerCallsTheStoreDuringElection(t *testing.T, e *election) {
+func handlerCallsTheStoreDuringElection(t *testing.T, e *election, emits []mongostore.Emit) {
 	t.Helper()
 	const calls = 24
 	type execution struct{ mongostore.Header }
 	store, events := e.store(t), make(chan string, 100)
-	cfg := mongostore.RelayConfig{MaxAttempts: 1, Observe: func(event mongostore.RelayEvent) { events <- event.What }}
-	e.runRelay(t, store, cfg, func(ctx context.Context) error {
+	observe := func(event mongostore.RelayEvent) {
+		if event.Key == "x" {
+			events <- event.What
+		}
+	}
+	var isCalled atomic.Bool
+	e.runRelay(t, store, mongostore.RelayConfig{MaxAttempts: 1, Observe: observe}, func(ctx context.Context) error {
+		if isCalled.Swap(true) {
+			return nil // one of emits
+		}
 		e.begin()
 		errs := make([]error, calls)
 		var running sync.WaitGroup
 		for i := 0; i < calls; i += 2 {
 			running.Go(func() { errs[i] = store.Load(ctx, "x", &execution{}) })
-			running.Go(func() { _, errs[i+1] = store.Commit(ctx, &execution{mongostore.Header{ID: fmt.Sprint(i)}}, mongostore.Changes{}) })
+			created := &execution{mongostore.Header{ID: fmt.Sprint(i)}}
+			running.Go(func() { _, errs[i+1] = store.Commit(ctx, created, mongostore.Changes{Emits: emits}) })
 		}
 		running.Wait()
 		return errors.Join(errs...)
