@@ -116,7 +116,7 @@ type Config struct {
 	//
 	// The library retries the commands of Load, Commit, Update and Delete, of flow's Start, Signal, Ask and Result, and of the loops in Run.
 	// In a transaction of package outbox or flow, it retries the whole transaction. Other commands, such as those of List, get all the time
-	// until the deadline. In a handler or step, the deadline of Load, Commit and Delete defaults to four times OpTimeout.
+	// until the deadline. In a handler or step without a session, the deadline of Load, Commit and Delete defaults to four times OpTimeout.
 	//
 	// Under overload, a call that cannot be sent within its timeout fails without an effect.
 	OpTimeout time.Duration

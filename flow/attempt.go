@@ -7,6 +7,7 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runlog"
 	"github.com/execstore/mongostore/internal/runner"
@@ -160,7 +161,7 @@ func (t *attempt) withStepID(ctx context.Context) context.Context {
 	if t.role == runformat.UndoRole {
 		id.name += "\x00" // no valid name has a NUL, so a step named "undo charge" has another idempotency key
 	}
-	return context.WithValue(ctx, stepContextKey{}, id)
+	return context.WithValue(mongox.InHandler(ctx), stepContextKey{}, id)
 }
 
 func (t *attempt) call(ctx context.Context) error {

@@ -271,6 +271,7 @@ func rejectOpenTransaction(ctx context.Context) (context.Context, error) {
 }
 
 func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) error {
+	ctx = mongox.InLibrary(ctx)
 	if string(event.Event) == notifyEvent {
 		return e.notifyParent(ctx, event)
 	}
@@ -283,7 +284,7 @@ func (e *Engine) handleEvent(ctx context.Context, event mongostore.OutboxEntry) 
 // handleTimer wakes the run. It sets no new timer, because the relay could remove a new timer along with the delivered one. It commits even
 // an unchanged run, so that the ack fails if r was a stale read. Otherwise the ack could remove a suspended run's only timer.
 func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error {
-	return e.update(ctx, timer.ExecutionID, func(r *run, ch *mongostore.Changes) error {
+	return e.update(mongox.InLibrary(ctx), timer.ExecutionID, func(r *run, ch *mongostore.Changes) error {
 		ch.Acks = []mongostore.Entry{timer}
 		if r.isDelayed() && !timer.FireAt.Before(r.StartAt) {
 			r.endDelay(ch, e.now())

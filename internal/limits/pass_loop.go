@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/wait"
 )
 
@@ -48,7 +49,7 @@ func (s *Server) handleTimer(ctx context.Context, timer mongostore.Timer) error 
 		Server: s, limitName: timer.ExecutionID, localNudges: nudged,
 		allAdmissionsDone: make(chan struct{}, 1), ticketsInFlight: map[string]bool{},
 	}
-	err := loop.run(ctx)
+	err := loop.run(mongox.InLibrary(ctx))
 	loop.admissionGoroutines.Wait()
 	if errors.Is(err, mongostore.ErrNotFound) || s.reportIfDamaged(err) {
 		return nil

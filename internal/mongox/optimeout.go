@@ -52,7 +52,8 @@ func MarkRetried(ctx context.Context) context.Context { return new(Retrier).mark
 func (r *Retrier) Try(ctx context.Context, fn func(context.Context) error) (isCutShort bool, err error) {
 	before := r.timeouts.Load()
 	err = fn(r.mark(ctx))
-	return r.timeouts.Load() > before && mongo.IsTimeout(err), err
+	// If the driver has retried a command until its timeout, it can return the server's last error instead of a timeout.
+	return r.timeouts.Load() > before && IsTransient(err), err
 }
 
 // Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has no deadline,
@@ -79,15 +80,22 @@ func RetryValue[T any](ctx context.Context, fn func(context.Context) (T, error))
 	return value, err
 }
 
-type workerKey struct{}
+type inHandlerKey struct{}
 
-// ForWorker marks the context of a handler for RetryCall.
-func ForWorker(ctx context.Context) context.Context { return context.WithValue(ctx, workerKey{}, true) }
+// InHandler marks the context of a handler or step for RetryCall.
+func InHandler(ctx context.Context) context.Context {
+	return context.WithValue(ctx, inHandlerKey{}, true)
+}
+
+// InLibrary removes that mark. The library's own handlers can fail at no cost, and a locked execution must not hold them longer.
+func InLibrary(ctx context.Context) context.Context {
+	return context.WithValue(ctx, inHandlerKey{}, nil)
+}
 
 // RetryCall is like RetryValue, for a call that a handler can make. An election outlasts one command, and must not make the handler
 // fail. So a handler's ctx without a deadline gets the time for three tries, the last of which begins after the election.
 func RetryCall[T any](ctx context.Context, opTimeout time.Duration, fn func(context.Context) (T, error)) (T, error) {
-	if ctx.Value(workerKey{}) == nil || mongo.SessionFromContext(ctx) != nil {
+	if ctx.Value(inHandlerKey{}) == nil || mongo.SessionFromContext(ctx) != nil {
 		return RetryValue(ctx, fn)
 	}
 	ctx, cancel := wait.WithDefaultTimeout(ctx, max((1+2+1)*opTimeout, opTimeout)) // max guards against an overflow

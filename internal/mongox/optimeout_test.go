@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/mongox"
 )
@@ -18,6 +19,43 @@ func hang(ctx context.Context) error {
 	defer cancel()
 	<-ctx.Done()
 	return ctx.Err()
+}
+
+func TestOnlyAHandlersCallIsRetriedWithoutADeadline(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		duration := func(ctx context.Context) time.Duration {
+			began := time.Now()
+			_, err := mongox.RetryCall(ctx, time.Second, func(ctx context.Context) (any, error) { return nil, hang(ctx) })
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			return time.Since(began)
+		}
+		inHandler := mongox.InHandler(t.Context())
+		require.Equal(t, 4*time.Second, duration(inHandler))
+		require.Equal(t, time.Second, duration(t.Context()))
+		require.Equal(t, time.Second, duration(mongox.InLibrary(inHandler)))
+		withDeadline, cancel := context.WithTimeout(inHandler, time.Minute)
+		defer cancel()
+		require.Equal(t, time.Minute, duration(withDeadline))
+	})
+}
+
+func TestACommandThatEndsWithAnElectionsErrorAtItsTimeoutIsRetried(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		notPrimary := mongo.CommandError{Code: 10107}
+		tries := 0
+		err := mongox.Retry(ctx, func(ctx context.Context) error {
+			if tries++; tries == 1 {
+				_ = hang(ctx)
+			}
+			return notPrimary
+		})
+		require.Equal(t, notPrimary, err)
+		require.Equal(t, 2, tries, "the second try has failed before its timeout")
+	})
 }
 
 // lateContext has passed its deadline, but its timer has not fired yet.

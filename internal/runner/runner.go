@@ -162,7 +162,7 @@ func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdow
 	resolving, endResolving := context.WithCancelCause(cleaning)
 	s = &shutdownContexts{callerCtx: ctx, inFlightWriteCtx: wait.WithLimit(resolving, resolving), leaseCleanupCtx: wait.WithLimit(cleaning, cleaning)}
 	var endHandling context.CancelCauseFunc
-	s.handlerCtx, endHandling = context.WithCancelCause(mongox.ForWorker(s.inFlightWriteCtx))
+	s.handlerCtx, endHandling = context.WithCancelCause(mongox.InHandler(s.inFlightWriteCtx))
 	return s, context.AfterFunc(ctx, func() {
 		time.AfterFunc(timeout, func() {
 			endHandling(ErrStopped)

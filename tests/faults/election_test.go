@@ -77,6 +77,7 @@ func TestAnElectionRepeatsNothing(t *testing.T) {
 		"a handler loads and commits":      func(t *testing.T, e *election) { t.Helper(); handlerCallsTheStoreDuringElection(t, e, nil) },
 		"a child starts":                   childStartsAsElectionBegins,
 		"a step fails":                     stepFailsAsElectionBegins,
+		"a step loads":                     stepLoadsDuringElection,
 		"a step emits":                     stepEmitsDuringElection,
 		"a transactional handler succeeds": transactionalHandlerSucceedsAsElectionBegins,
 	}
@@ -295,6 +296,20 @@ func stepEmitsDuringElection(t *testing.T, e *election) {
 	attempts, err := e.runStep(t, flow.StepOptions{}, func(ctx context.Context) error {
 		e.begin()
 		return flow.Emit(ctx, "item")
+	})
+	require.NoError(t, err)
+	require.Equal(t, []int{1}, attempts)
+}
+
+func stepLoadsDuringElection(t *testing.T, e *election) {
+	t.Helper()
+	store := e.store(t)
+	attempts, err := e.runStep(t, flow.StepOptions{}, func(ctx context.Context) error {
+		e.begin()
+		if err := store.Load(ctx, "absent", &struct{ mongostore.Header }{}); !errors.Is(err, mongostore.ErrNotFound) {
+			return err
+		}
+		return nil
 	})
 	require.NoError(t, err)
 	require.Equal(t, []int{1}, attempts)
