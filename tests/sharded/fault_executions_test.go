@@ -23,11 +23,12 @@ func TestCommitAppliedByAShardThatThenDiesSucceeds(t *testing.T) {
 	id := c.idsOn(1, 1)[0]
 	replied := make(chan struct{})
 	signal := sync.OnceFunc(func() { close(replied) })
-	store := c.open(options.Client().SetMonitor(&event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+	client := c.Client(options.Client().SetMonitor(&event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
 		if e.CommandName == "update" {
 			signal()
 		}
 	}}))
+	store := c.openOn(client, mongostore.Config{OpTimeout: mongotest.Timeout}) // by default, the store would give up before the router
 	exe := c.create(store, id, 0)
 
 	shard := c.Shard(1).Client()
