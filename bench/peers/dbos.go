@@ -49,7 +49,7 @@ func (d *dbosEngine) Close() {
 	d.pool.Close()
 }
 
-const appName = "peers"
+const appName, fiveStepName = "peers", "ship"
 
 // newRuntime returns a DBOS context that is ready for Launch. Each job calls started.
 func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Context, error) {
@@ -59,7 +59,7 @@ func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Conte
 	}
 	d.started = started
 	dbos.RegisterWorkflow(running, d.job, dbos.WithWorkflowName("job"))
-	dbos.RegisterWorkflow(running, fiveStepWorkflow)
+	dbos.RegisterWorkflow(running, fiveStepWorkflow, dbos.WithWorkflowName(fiveStepName))
 	return running, nil
 }
 

@@ -6,31 +6,18 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-const (
-	limitedPrefix      = "flow/limited"
-	limitedConcurrency = 20
-)
+const limitedPrefix = "flow/limited"
 
-// limitedQueue holds workflows of one step, of which at most limitedConcurrency execute at once.
-type limitedQueue interface {
-	enqueue(ctx context.Context) error
-	launch(ctx context.Context) error
-	// countStored returns the number of successful workflows and of step results in the database.
-	countStored(ctx context.Context) (workflows, checkpoints int64, err error)
-	close()
-}
-
-type limitedStep = func(context.Context) (jobs.Payload, error)
-
-// limitedRows omits the base revision, which may have no limits.
 func limitedRows() []rowSpec {
 	return []rowSpec{
-		{name: limitedPrefix, run: limitedRow(0, fastestPollInterval), jobs: jobCounts{mongostore: 600, dbos: 600}},
+		{name: limitedPrefix, run: limitedRow(0, fastestPollInterval), jobs: jobCounts{600, 600, 0, 600}},
 		{name: limitedPrefix + "/poll20", run: limitedRow(0, dbosPollInterval), jobs: jobCounts{mongostore: 600, dbos: 600}},
-		{name: limitedPrefix + "/50ms", run: limitedRow(50*time.Millisecond, fastestPollInterval), jobs: jobCounts{mongostore: 300, dbos: 300}},
+		{name: limitedPrefix + "/50ms", run: limitedRow(50*time.Millisecond, fastestPollInterval), jobs: jobCounts{300, 300, 0, 300}},
 	}
 }
 
@@ -41,14 +28,12 @@ func limitedRow(sleep, dbosPoll time.Duration) workloadFunc {
 		if err != nil {
 			return err
 		}
-		open := openLimitedFlow
-		if p.name == dbosName {
-			open = func(ctx context.Context, uri string, step limitedStep) (limitedQueue, error) {
-				return openLimitedDBOS(ctx, uri, step, dbosPoll)
-			}
-		}
 		steps := newStepWatcher(m.jobs, sleep)
-		q, err := open(ctx, uri, steps.step)
+		if p.name != dbosName {
+			settings := jobs.FlowSettings{IsStrict: true, LimitedStep: steps.step}
+			return withFlowAt(ctx, p.name, uri, settings, options.Client(), func(f jobs.Flow) error { return measureLimited(ctx, f, steps, m) })
+		}
+		q, err := openLimitedDBOS(ctx, uri, steps.step, dbosPoll)
 		if err != nil {
 			return err
 		}
@@ -58,14 +43,14 @@ func limitedRow(sleep, dbosPoll time.Duration) workloadFunc {
 }
 
 // measureLimited starts the clock once every slot is taken, so that neither engine is charged for its start.
-func measureLimited(ctx context.Context, q limitedQueue, steps *stepWatcher, m *meter) error {
-	if err := jobs.RunConcurrently(ctx, m.jobs, q.enqueue); err != nil {
+func measureLimited(ctx context.Context, q jobs.LimitedQueue, steps *stepWatcher, m *meter) error {
+	if err := jobs.RunConcurrently(ctx, m.jobs, q.EnqueueLimited); err != nil {
 		return err
 	}
-	if err := q.launch(ctx); err != nil {
+	if err := q.Launch(ctx); err != nil {
 		return err
 	}
-	if err := jobs.ReceiveN(ctx, min(m.jobs, limitedConcurrency), steps.begun); err != nil {
+	if err := jobs.ReceiveN(ctx, min(m.jobs, jobs.LimitedConcurrency), steps.begun); err != nil {
 		return err
 	}
 	var workflows, checkpoints int64
@@ -74,7 +59,7 @@ func measureLimited(ctx context.Context, q limitedQueue, steps *stepWatcher, m *
 		close(steps.gate)
 		err := jobs.ReceiveN(ctx, 1, steps.allEnded)
 		for err == nil && workflows < want {
-			workflows, checkpoints, err = q.countStored(ctx)
+			workflows, checkpoints, err = q.CountStored(ctx)
 		}
 		return err
 	})
@@ -82,7 +67,7 @@ func measureLimited(ctx context.Context, q limitedQueue, steps *stepWatcher, m *
 	case err != nil:
 		return err
 	case steps.excess.Load() > 0:
-		return fmt.Errorf("%d steps began beyond the concurrency of %d", steps.excess.Load(), limitedConcurrency)
+		return fmt.Errorf("%d steps began beyond the concurrency of %d", steps.excess.Load(), jobs.LimitedConcurrency)
 	case workflows != want || checkpoints != want || steps.ended.Load() != want:
 		return fmt.Errorf("got %d successful workflows, %d checkpoints and %d executed steps, want %d of each",
 			workflows, checkpoints, steps.ended.Load(), want)
@@ -102,12 +87,12 @@ type stepWatcher struct {
 func newStepWatcher(total int, sleep time.Duration) *stepWatcher {
 	return &stepWatcher{
 		total: int64(total), sleep: sleep,
-		begun: make(chan struct{}, limitedConcurrency), gate: make(chan struct{}), allEnded: make(chan struct{}),
+		begun: make(chan struct{}, jobs.LimitedConcurrency), gate: make(chan struct{}), allEnded: make(chan struct{}),
 	}
 }
 
 func (w *stepWatcher) step(ctx context.Context) (jobs.Payload, error) {
-	if w.running.Add(1) > limitedConcurrency {
+	if w.running.Add(1) > jobs.LimitedConcurrency {
 		w.excess.Add(1)
 	}
 	select {

@@ -18,7 +18,7 @@ type limitedDBOS struct {
 	running dbos.Context
 }
 
-func openLimitedDBOS(ctx context.Context, uri string, step limitedStep, poll time.Duration) (limitedQueue, error) {
+func openLimitedDBOS(ctx context.Context, uri string, step jobs.Step, poll time.Duration) (*limitedDBOS, error) {
 	engine, err := openDBOS(ctx, uri, jobs.Settings{})
 	if err != nil {
 		return nil, err
@@ -32,18 +32,18 @@ func openLimitedDBOS(ctx context.Context, uri string, step limitedStep, poll tim
 		return 1, err
 	}, dbos.WithWorkflowName("limited"))
 	_, err = dbos.RegisterQueue(d.client, dbosQueue,
-		dbos.WithGlobalConcurrency(limitedConcurrency), dbos.WithQueueBasePollingInterval(poll))
+		dbos.WithGlobalConcurrency(jobs.LimitedConcurrency), dbos.WithQueueBasePollingInterval(poll))
 	return d, err
 }
 
-func (d *limitedDBOS) enqueue(context.Context) error {
+func (d *limitedDBOS) EnqueueLimited(context.Context) error {
 	_, err := dbos.Enqueue[int](d.client, dbosQueue, "limited", jobs.SamplePayload)
 	return err
 }
 
-func (d *limitedDBOS) launch(context.Context) error { return dbos.Launch(d.running) }
+func (d *limitedDBOS) Launch(context.Context) error { return dbos.Launch(d.running) }
 
-func (d *limitedDBOS) countStored(ctx context.Context) (workflows, checkpoints int64, err error) {
+func (d *limitedDBOS) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {
 	return countStoredDBOS(ctx, d.pool)
 }
 

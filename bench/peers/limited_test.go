@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/execstore/mongostore/bench/internal/harness"
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // fakeLimitedQueue executes its steps from a fixed number of goroutines, and reports fixed counts.
@@ -15,13 +16,12 @@ type fakeLimitedQueue struct {
 	workflows, checkpoints int64
 }
 
-func (fakeLimitedQueue) enqueue(context.Context) error { return nil }
-func (fakeLimitedQueue) close()                        {}
+func (fakeLimitedQueue) EnqueueLimited(context.Context) error { return nil }
 
-func (f fakeLimitedQueue) launch(ctx context.Context) error {
-	f.steps.running.Add(int64(f.workers - limitedConcurrency)) // further workers are in a step throughout
+func (f fakeLimitedQueue) Launch(ctx context.Context) error {
+	f.steps.running.Add(int64(f.workers - jobs.LimitedConcurrency)) // further workers are in a step throughout
 	go func() {
-		_ = harness.RunConcurrently(ctx, limitedConcurrency, int(f.steps.total), func(ctx context.Context, _, _ int) error {
+		_ = harness.RunConcurrently(ctx, jobs.LimitedConcurrency, int(f.steps.total), func(ctx context.Context, _, _ int) error {
 			_, err := f.steps.step(ctx)
 			return err
 		})
@@ -29,7 +29,7 @@ func (f fakeLimitedQueue) launch(ctx context.Context) error {
 	return nil
 }
 
-func (f fakeLimitedQueue) countStored(context.Context) (workflows, checkpoints int64, err error) {
+func (f fakeLimitedQueue) CountStored(context.Context) (workflows, checkpoints int64, err error) {
 	return f.workflows, f.checkpoints, nil
 }
 
@@ -38,9 +38,9 @@ func TestLimitedRowVerifiesItsWork(t *testing.T) {
 		queue fakeLimitedQueue
 		want  string
 	}{
-		{fakeLimitedQueue{workers: limitedConcurrency, workflows: 50, checkpoints: 50}, ""},
-		{fakeLimitedQueue{workers: limitedConcurrency + 1, workflows: 50, checkpoints: 50}, "beyond the concurrency"},
-		{fakeLimitedQueue{workers: limitedConcurrency, workflows: 50, checkpoints: 49}, "49 checkpoints"},
+		{fakeLimitedQueue{workers: jobs.LimitedConcurrency, workflows: 50, checkpoints: 50}, ""},
+		{fakeLimitedQueue{workers: jobs.LimitedConcurrency + 1, workflows: 50, checkpoints: 50}, "beyond the concurrency"},
+		{fakeLimitedQueue{workers: jobs.LimitedConcurrency, workflows: 50, checkpoints: 49}, "49 checkpoints"},
 	} {
 		tc.queue.steps = newStepWatcher(50, 0)
 		err := measureLimited(t.Context(), tc.queue, tc.queue.steps, &meter{jobs: 50, server: fakeWorkflows{}})

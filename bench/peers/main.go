@@ -36,6 +36,9 @@ func run(ctx context.Context) error {
 	if engine := os.Getenv(envWorker); engine != "" {
 		return runWorkerProcess(ctx, engine)
 	}
+	if name := os.Getenv(envFlowWorker); name != "" {
+		return runFlowWorker(ctx, name, os.Getenv(envChildURI))
+	}
 	switch command := strings.Join(os.Args[1:], " "); command {
 	case "":
 		return runNoop(ctx)

@@ -17,18 +17,20 @@ type meter struct {
 	server server
 	result sample
 
-	commands commandCounter // used by the workloads that monitor their client
+	commands   commandCounter                  // used by the workloads that monitor their client
+	workerCPUs []func() (time.Duration, error) // each returns the CPU time of a flow worker
 }
 
 // sample holds the cost per job in one round.
 type sample struct {
 	Time      float64 // elapsed µs per job, or the median for a latency row
 	CPU       float64 // µs of client and server CPU time
-	ClientCPU float64 // µs of this process's CPU time
+	ClientCPU float64 // µs of CPU time of this process and its flow workers
 	LogBytes  float64 // bytes written to the journal or write-ahead log
 	Commands  float64 // requests that MongoDB received; 0 for PostgreSQL
 
-	CommandsWithoutPolls float64 // 0 unless the workload monitors its client
+	Documents, NetworkBytes float64 // examined by MongoDB, and received or sent by it
+	CommandsWithoutPolls    float64 // 0 unless the workload monitors its client
 
 	// Only the sustained rows have these values.
 	FirstRate, FirstCPU                 float64 // jobs per second and µs of CPU per job, in the first period
@@ -55,9 +57,18 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 		LogBytes:  float64(after.logBytes-before.logBytes) / float64(m.jobs),
 		Commands:  float64(after.commands-before.commands) / float64(m.jobs),
 
+		Documents:            float64(after.documents-before.documents) / float64(m.jobs),
+		NetworkBytes:         float64(after.networkBytes-before.networkBytes) / float64(m.jobs),
 		CommandsWithoutPolls: float64(m.commands.Load()-commandsBefore) / float64(m.jobs),
 	}
 	return err
+}
+
+// measureOne is like Measure for a single job, which follows the unmeasured ones.
+func (m *meter) measureOne(ctx context.Context, call func(context.Context) error) error {
+	idlePause() // the earlier jobs' last commands must not count
+	m.jobs = 1
+	return m.Measure(ctx, func() error { return call(ctx) })
 }
 
 // measureSustained is like Measure for a run that counts its jobs in finished. It also records the first period, which
@@ -86,13 +97,18 @@ func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration,
 
 func (m *meter) microsPerJob(d time.Duration) float64 { return harness.Micros(d) / float64(m.jobs) }
 
-// usage returns the server's usage plus this process's CPU time.
+// usage returns the server's usage plus the CPU time of this process and its flow workers.
 func (m *meter) usage(ctx context.Context) (usage, error) {
 	u, err := m.server.usage(ctx)
 	if err != nil {
 		return u, err
 	}
-	u.clientCPU, err = ownCPU()
-	u.cpu += u.clientCPU
-	return u, err
+	for _, read := range append(m.workerCPUs, ownCPU) {
+		cpu, err := read()
+		if err != nil {
+			return u, err
+		}
+		u.cpu, u.clientCPU = u.cpu+cpu, u.clientCPU+cpu
+	}
+	return u, nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -16,8 +17,9 @@ import (
 
 // mongoServer is a connection to a MongoDB server.
 type mongoServer struct {
-	uri    string
-	client *mongo.Client
+	uri         string
+	client      *mongo.Client
+	statusBytes atomic.Int64 // the size of all replies to serverStatus, which usage omits
 }
 
 // openReplicaSet connects to the server that make has started.
@@ -31,7 +33,7 @@ func openReplicaSet(makeArgs string) (*mongoServer, error) {
 
 func connectMongo(uri string) (*mongoServer, error) {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
-	return &mongoServer{uri, client}, err
+	return &mongoServer{uri: uri, client: client}, err
 }
 
 func (m *mongoServer) close() { _ = m.client.Disconnect(context.Background()) }
@@ -62,6 +64,13 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 		} `bson:"extra_info"`
 		Network struct {
 			Requests int64 `bson:"numRequests"`
+			In       int64 `bson:"bytesIn"`
+			Out      int64 `bson:"bytesOut"`
+		}
+		Metrics struct {
+			Queries struct {
+				Documents int64 `bson:"scannedObjects"`
+			} `bson:"queryExecutor"`
 		}
 		WiredTiger struct {
 			Log struct {
@@ -69,9 +78,16 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 			}
 		} `bson:"wiredTiger"`
 	}
-	err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Decode(&status)
+	reply, err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Raw()
+	if err == nil {
+		err = bson.Unmarshal(reply, &status)
+	}
+	ownBytes := m.statusBytes.Add(int64(len(reply))) - int64(len(reply)) // the server has not counted this reply yet
 	cpu := time.Duration(status.Process.User+status.Process.System) * time.Microsecond
-	return usage{cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests}, err
+	return usage{
+		cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests,
+		documents: status.Metrics.Queries.Documents, networkBytes: status.Network.In + status.Network.Out - ownBytes,
+	}, err
 }
 
 func (m *mongoServer) version(ctx context.Context) (string, error) {

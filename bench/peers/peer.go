@@ -6,6 +6,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/bench/peers/internal/flowload"
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 	"github.com/execstore/mongostore/bench/peers/internal/workload"
 )
@@ -45,22 +46,26 @@ type server interface {
 
 type usage struct {
 	cpu       time.Duration
-	clientCPU time.Duration // the part of cpu that this process used
+	clientCPU time.Duration // the part of cpu that this process and its flow workers used
 	logBytes  int64         // bytes written to the journal or write-ahead log
-	commands  int64         // requests received from all clients; only MongoDB reports them
+
+	// Only MongoDB reports these.
+	commands     int64 // requests received from all clients
+	documents    int64 // documents examined
+	networkBytes int64 // received and sent
 }
 
 type (
 	engineOpener = func(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error)
-	flowOpener   = func(ctx context.Context, db *mongo.Database) (jobs.Flow, error)
+	flowOpener   = func(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (jobs.Flow, error)
 )
 
 var (
 	commit       = "unknown" // set by scripts/build-bench
 	baseRevision string      // empty without BENCH_BASE
-	openBaseFlow flowOpener  // nil unless the base revision has package flow
 
 	engineOpeners = map[string]engineOpener{mongostoreName: workload.Open, riverName: openRiver, dbosName: openDBOS}
+	flowOpeners   = map[string]flowOpener{mongostoreName: flowload.Open}
 )
 
 //nolint:unused // called by a file that scripts/build-bench generates
@@ -69,4 +74,4 @@ func registerBase(revision string, open engineOpener) {
 }
 
 //nolint:unused // called by a file that scripts/build-bench generates
-func registerBaseFlow(open flowOpener) { openBaseFlow = open }
+func registerBaseFlow(open flowOpener) { flowOpeners[baseName] = open }

@@ -87,7 +87,15 @@ type metric struct {
 	value      func(sample) float64
 }
 
+var (
+	documentsMetric = metric{"", "documents", func(s sample) float64 { return s.Documents }}
+	bytesMetric     = metric{"", "bytes", func(s sample) float64 { return s.NetworkBytes }}
+)
+
 func (r rowSpec) metrics() []metric {
+	if r.onlyMetric != nil {
+		return []metric{*r.onlyMetric}
+	}
 	if r.isLatency {
 		return []metric{{"", "µs", func(s sample) float64 { return s.Time }}}
 	}

@@ -25,13 +25,14 @@ const (
 
 // rowSpec is a workload that is measured for each peer.
 type rowSpec struct {
-	name      string
-	run       workloadFunc
-	jobs      jobCounts
-	duration  time.Duration     // of a row that runs for a fixed time
-	isLatency bool              // the row yields the median time of a job instead of a rate
-	needs     string            // the row that enqueues this row's jobs, or that baselines refers to
-	baselines map[string]string // maps a name to the peer of the row needs whose samples this row is compared with
+	name       string
+	run        workloadFunc
+	jobs       jobCounts
+	duration   time.Duration     // of a row that runs for a fixed time
+	isLatency  bool              // the row yields the median time of a job instead of a rate
+	onlyMetric *metric           // the row yields this count instead of times
+	needs      string            // the row that enqueues this row's jobs, or that baselines refers to
+	baselines  map[string]string // maps a name to the peer of the row needs whose samples this row is compared with
 }
 
 type workloadFunc = func(ctx context.Context, p openPeer, m *meter) error
@@ -76,7 +77,7 @@ func noopGroups() []rowGroup {
 	return []rowGroup{
 		rawWriteGroup(300),
 		defaultGroup(),
-		{defaultSelector, nil, slices.Concat(concurrentFlowRows(), loneFlowRows(100), limitedRows())},
+		{defaultSelector, nil, slices.Concat(concurrentFlowRows(), loneFlowRows(100), limitedRows(), remoteRows())},
 		equalGroup(4, 2_000, 200),
 		equalGroup(100, 5_000, 500),
 		tunedGroup(),
@@ -141,14 +142,13 @@ func loneFlowRows(runs int) []rowSpec {
 	return append(flowRows("flow/single", 1, jobCounts{runs, runs, 0, runs}), signal)
 }
 
-// flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining and the base revision
-// may have none, so both rows compare with their ordinary steps.
+// flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining, so both rows compare with its ordinary steps.
 func flowRows(name string, callers int, counts jobCounts) []rowSpec {
 	return []rowSpec{
-		{name: name, run: workflowRow(callers, openOrdinaryFlow), jobs: counts},
+		{name: name, run: workflowRow(callers, jobs.FlowSettings{}), jobs: counts},
 		{
-			name: name + "/pipelined", run: workflowRow(callers, openPipelinedFlow), jobs: jobCounts{mongostore: counts.mongostore},
-			needs: name, baselines: map[string]string{baseName: baseName, dbosName: dbosName},
+			name: name + "/pipelined", run: workflowRow(callers, jobs.FlowSettings{IsPipelined: true}),
+			jobs: jobCounts{mongostore: counts.mongostore, base: counts.base}, needs: name, baselines: map[string]string{dbosName: dbosName},
 		},
 	}
 }

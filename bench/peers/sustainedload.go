@@ -103,7 +103,7 @@ func (s sustainedPlan) runWorkflows(ctx context.Context, p openPeer, m *meter) e
 	if p.name == dbosName {
 		return withDBOSWorkflows(ctx, p.peer, measure)
 	}
-	return withFlow(ctx, p.peer, openOrdinaryFlow, options.Client(), func(f jobs.Flow) error { return measure(f) })
+	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error { return measure(f) })
 }
 
 // callFor has each caller repeat op until d has passed. It cancels no call, because the outcome would be unknown.

@@ -14,7 +14,7 @@ func TestTablesCompareWithinRounds(t *testing.T) {
 			baseName:       {{Time: 2000}, {Time: 2000}},
 			dbosName:       {{Time: 2500, CPU: 3000}, {Time: 2500, CPU: 3000}},
 		},
-		"flow/concurrent/pipelined": {mongostoreName: {{Time: 1000}, {Time: 800}}},
+		"flow/concurrent/pipelined": {mongostoreName: {{Time: 1000}, {Time: 800}}, baseName: {{Time: 1000}, {Time: 1000}}},
 		"latency/local/tuned":       {mongostoreName: {{Time: 30}, {Time: 30}}, riverName: {{Time: 20}, {Time: 20}}},
 	}
 	var text strings.Builder
@@ -26,7 +26,7 @@ func TestTablesCompareWithinRounds(t *testing.T) {
 		"| … commands per workflow | 5.00 |  |  |\n",
 		"| 32 callers, pipelined, workflows/s | 1,130 | 400 | 2.81 (2.50 to 3.13) |\n",
 		"| 32 callers: CPU per workflow, µs | 1,500 | 1,000 | 1.50 |\n",
-		"| `flow`, 32 callers, pipelined, workflows/s | 1,130 | 500 | 2.25 (2.00 to 2.50) |\n",
+		"| `flow`, 32 callers, pipelined, workflows/s | 1,130 | 1,000 | 1.13 (1.00 to 1.25) |\n",
 		"| enqueue to handler, same process, µs | 30 | 20 | 1.50 |\n",
 	} {
 		if !strings.Contains(text.String(), want) {

@@ -5,23 +5,14 @@ import (
 	"fmt"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/bench/peers/internal/flowload"
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 	"github.com/execstore/mongostore/bench/peers/internal/workload"
-	"github.com/execstore/mongostore/flow"
 )
 
-var openOrdinaryFlow flowOpener = flowload.Open
-
-func openPipelinedFlow(ctx context.Context, db *mongo.Database) (jobs.Flow, error) {
-	return flowload.OpenWithStepOptions(ctx, db, flow.StepOptions{MayRepeatAfterCrash: true})
-}
-
 // workflowRow returns a workload in which each caller runs one workflow after another, in a fresh database.
-func workflowRow(callers int, open flowOpener) workloadFunc {
+func workflowRow(callers int, settings jobs.FlowSettings) workloadFunc {
 	return func(ctx context.Context, p openPeer, m *meter) error {
 		if p.name == dbosName {
 			return withDBOSWorkflows(ctx, p.peer, func(w jobs.Workflows) error { return measureWorkflows(ctx, w, callers, m) })
@@ -30,33 +21,45 @@ func workflowRow(callers int, open flowOpener) workloadFunc {
 		if callers == 1 { // monitoring costs CPU, which concurrent callers lack
 			clientOptions.SetMonitor(m.commands.monitor())
 		}
-		return withFlow(ctx, p.peer, open, clientOptions, func(f jobs.Flow) error { return measureWorkflows(ctx, f, callers, m) })
+		return withFlow(ctx, p.peer, settings, clientOptions, func(f jobs.Flow) error { return measureWorkflows(ctx, f, callers, m) })
 	}
 }
 
-// withFlow calls use with a running engine on a fresh database. The base revision ignores open, and is skipped if it
-// has no package flow.
-func withFlow(ctx context.Context, p peer, open flowOpener, opts *options.ClientOptions, use func(jobs.Flow) error) error {
-	if p.name == baseName {
-		if open = openBaseFlow; open == nil {
-			return nil
-		}
-	}
+// withFlow calls use with a running engine on a fresh database.
+func withFlow(ctx context.Context, p peer, settings jobs.FlowSettings, opts *options.ClientOptions, use func(jobs.Flow) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
+	}
+	return withFlowAt(ctx, p.name, uri, settings, opts, launchAnd(ctx, use))
+}
+
+// withFlowAt calls use with an engine that is not running yet. It skips a base revision that has no workload for package flow.
+func withFlowAt(ctx context.Context, name, uri string, s jobs.FlowSettings, opts *options.ClientOptions, use func(jobs.Flow) error) error {
+	open := flowOpeners[name]
+	if open == nil {
+		return nil
 	}
 	db, err := workload.Connect(uri, opts)
 	if err != nil {
 		return err
 	}
 	defer workload.Disconnect(db)
-	engine, err := open(ctx, db)
+	engine, err := open(ctx, db, s)
 	if err != nil {
 		return err
 	}
 	defer engine.Stop()
 	return use(engine)
+}
+
+func launchAnd(ctx context.Context, use func(jobs.Flow) error) func(jobs.Flow) error {
+	return func(f jobs.Flow) error {
+		if err := f.Launch(ctx); err != nil {
+			return err
+		}
+		return use(f)
+	}
 }
 
 func measureWorkflows(ctx context.Context, engine jobs.Workflows, callers int, m *meter) error {
@@ -90,17 +93,22 @@ func expectStoredWorkflows(ctx context.Context, engine jobs.Workflows, want int6
 
 // signalLatency measures the time from the call of Signal to the return of Result, for runs that are suspended.
 func signalLatency(ctx context.Context, p openPeer, m *meter) error {
-	return withFlow(ctx, p.peer, openOrdinaryFlow, options.Client(), func(f jobs.Flow) error {
-		waiting := make(chan func(context.Context) error, m.jobs)
-		err := jobs.RunConcurrently(ctx, m.jobs, func(ctx context.Context) error {
-			finish, err := f.StartWaiting(ctx)
-			waiting <- finish
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		pause := func() { time.Sleep(30 * time.Millisecond) } // longer than an engine's minimum interval between claims
-		return m.measureLatency(ctx, pause, func(ctx context.Context) error { return (<-waiting)(ctx) }, now)
+	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
+		return measureSuspendedRuns(ctx, m, f.StartWaiting)
 	})
+}
+
+// measureSuspendedRuns starts a run for each job, and then measures the latency of one call on each.
+func measureSuspendedRuns(ctx context.Context, m *meter, start func(context.Context) (jobs.Call, error)) error {
+	calls := make(chan jobs.Call, m.jobs)
+	err := jobs.RunConcurrently(ctx, m.jobs, func(ctx context.Context) error {
+		call, err := start(ctx)
+		calls <- call
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	pause := func() { time.Sleep(30 * time.Millisecond) } // longer than an engine's minimum interval between claims
+	return m.measureLatency(ctx, pause, func(ctx context.Context) error { return (<-calls)(ctx) }, now)
 }

@@ -24,6 +24,10 @@ func withDBOSWorkflows(ctx context.Context, p peer, use func(jobs.Workflows) err
 	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(discardLogger)); err != nil {
 		return err
 	}
+	return withRunningDBOS(ctx, uri, use)
+}
+
+func withRunningDBOS(ctx context.Context, uri string, use func(jobs.Workflows) error) error {
 	running, err := (&dbosEngine{uri: uri}).newRuntime(ctx, func() {})
 	if err != nil {
 		return err

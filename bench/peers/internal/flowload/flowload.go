@@ -1,5 +1,5 @@
 // Package flowload runs the comparison's workflows on package flow. scripts/build-bench compiles a copy of it against
-// BENCH_BASE, so it may use only the public API that both revisions have.
+// BENCH_BASE, so it may use only the public API of release 5.
 package flowload
 
 import (
@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"reflect"
 	"strconv"
 	"sync"
 	"time"
@@ -20,48 +21,59 @@ import (
 )
 
 type workflows struct {
-	db               *mongo.Database
-	engine           *flow.Engine
-	stepOptions      flow.StepOptions
-	fiveSteps, await *flow.Workflow[jobs.Payload, int]
-	cancel           func()
-	running          sync.WaitGroup
+	db       *mongo.Database
+	store    *mongostore.Store
+	engine   *flow.Engine
+	settings jobs.FlowSettings
+	cancel   func()
+	running  sync.WaitGroup
+
+	fiveSteps, await, limited, child *flow.Workflow[jobs.Payload, int]
+	answer                           *flow.Workflow[time.Duration, int]
+	parent                           *flow.Workflow[family, int]
 }
 
-// Open starts an engine with default settings.
-func Open(ctx context.Context, db *mongo.Database) (jobs.Flow, error) {
-	return OpenWithStepOptions(ctx, db, flow.StepOptions{})
+const limitName = "jobs"
+
+// Open returns an engine that does not execute runs yet.
+func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (_ jobs.Flow, err error) {
+	w := &workflows{db: db, settings: settings, cancel: func() {}}
+	if w.store, err = mongostore.New(db.Client(), mongostore.Config{Database: db.Name()}); err != nil {
+		return nil, err
+	}
+	if w.engine, err = flow.New(w.store, engineOptions(settings)); err != nil {
+		return nil, err
+	}
+	w.fiveSteps, w.await = flow.Register(w.engine, "ship", w.runFiveSteps), flow.Register(w.engine, "await", awaitSignal)
+	w.limited, w.answer = flow.Register(w.engine, "limited", w.runLimitedStep), flow.Register(w.engine, "answer", answerForever)
+	w.parent, w.child = flow.Register(w.engine, "parent", w.runParent), flow.Register(w.engine, "child", runChild)
+	return w, w.engine.Setup(ctx)
 }
 
-// OpenWithStepOptions is like Open, but passes opts to every step. The caller can thus set a field that the base
-// revision lacks.
-func OpenWithStepOptions(ctx context.Context, db *mongo.Database, opts flow.StepOptions) (jobs.Flow, error) {
-	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name()})
-	if err != nil {
-		return nil, err
+func engineOptions(settings jobs.FlowSettings) (opts flow.Options) {
+	if strict := reflect.ValueOf(&opts).Elem().FieldByName("Strict"); strict.IsValid() { // release 5 lacks the field
+		strict.SetBool(settings.IsStrict)
 	}
-	engine, err := flow.New(store, flow.Options{})
-	if err != nil {
-		return nil, err
+	if settings.LimitedStep != nil {
+		opts.Limits = map[string]flow.Limit{limitName: {Total: flow.Quota{Concurrency: jobs.LimitedConcurrency}}}
 	}
-	if err := engine.Setup(ctx); err != nil {
-		return nil, err
-	}
-	w := &workflows{db: db, engine: engine, stepOptions: opts}
-	w.fiveSteps, w.await = flow.Register(engine, "ship", w.runFiveSteps), flow.Register(engine, "await", awaitSignal)
+	return opts
+}
+
+func (w *workflows) Launch(ctx context.Context) error {
 	ctx, w.cancel = context.WithCancel(ctx)
 	w.running.Go(func() {
-		if err := engine.Run(ctx); err != nil {
+		if err := w.engine.Run(ctx); err != nil {
 			jobs.ErrorLogger.Error("engine stopped with an error", "error", err)
 		}
 	})
-	return w, nil
+	return nil
 }
 
 func (w *workflows) runFiveSteps(c *flow.Context, input jobs.Payload) (done int, err error) {
 	step := func(context.Context) (jobs.Payload, error) { return input, nil }
 	for i := range jobs.StepsPerWorkflow {
-		if _, err := flow.Step(c, strconv.Itoa(i), step, w.stepOptions); err != nil {
+		if _, err := flow.Step(c, strconv.Itoa(i), step, flow.StepOptions{MayRepeatAfterCrash: w.settings.IsPipelined}); err != nil {
 			return done, err
 		}
 		done++
@@ -77,38 +89,22 @@ func (w *workflows) RunWorkflow(ctx context.Context) (int, error) {
 	return handle.Result(ctx)
 }
 
-const signalName = "paid"
-
-func awaitSignal(c *flow.Context, _ jobs.Payload) (int, error) {
-	payload, err := flow.WaitForSignal[jobs.Payload](c, signalName, 0)
-	return payload.Cents, err
+func (w *workflows) runLimitedStep(c *flow.Context, _ jobs.Payload) (int, error) {
+	_, err := flow.Step(c, "work", w.settings.LimitedStep)
+	return 1, err
 }
 
-func (w *workflows) StartWaiting(ctx context.Context) (finish func(context.Context) error, err error) {
-	id := rand.Text()
-	handle, err := w.await.Start(ctx, id, jobs.SamplePayload)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context) error {
-		if err := w.engine.Signal(ctx, id, signalName, jobs.SamplePayload, ""); err != nil {
-			return err
-		}
-		cents, err := handle.Result(ctx)
-		if err == nil && cents != jobs.SamplePayload.Cents {
-			err = fmt.Errorf("a signalled run returned %d, want %d", cents, jobs.SamplePayload.Cents)
-		}
-		return err
-	}, w.waitUntilSuspended(ctx, id)
+func (w *workflows) EnqueueLimited(ctx context.Context) error {
+	_, err := w.limited.Start(ctx, rand.Text(), jobs.SamplePayload, flow.StartOptions{Ticket: flow.Ticket{Limit: limitName}})
+	return err
 }
 
-func (w *workflows) waitUntilSuspended(ctx context.Context, id string) error {
-	for {
-		if d, err := w.engine.Describe(ctx, id); err != nil || d.Summary.Status == "WAITING" {
-			return err
-		}
-		time.Sleep(2 * time.Millisecond)
+func expectResult(ctx context.Context, handle *flow.Handle[int], want int) error {
+	got, err := handle.Result(ctx)
+	if err == nil && got != want {
+		err = fmt.Errorf("a run returned %d, want %d", got, want)
 	}
+	return err
 }
 
 func (w *workflows) CountStored(ctx context.Context) (runs, checkpoints int64, err error) {
@@ -120,4 +116,5 @@ func (w *workflows) CountStored(ctx context.Context) (runs, checkpoints int64, e
 func (w *workflows) Stop() {
 	w.cancel()
 	w.running.Wait()
+	_ = w.store.Close(context.Background()) // the measurement is over
 }

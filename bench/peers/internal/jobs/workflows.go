@@ -1,9 +1,11 @@
 package jobs
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
-// Workflows is a running engine of durable functions. It is separate from Engine, because the base revision may have
-// no package flow.
+// Workflows is an engine of durable functions. It is separate from Engine, because the base revision may have no package flow.
 type Workflows interface {
 	// RunWorkflow starts a workflow, waits for it, and returns its result: the number of its steps.
 	RunWorkflow(ctx context.Context) (int, error)
@@ -12,10 +14,44 @@ type Workflows interface {
 	Stop()
 }
 
-// Flow is package flow of any revision.
+// LimitedQueue holds workflows of one step, of which at most LimitedConcurrency execute at once.
+type LimitedQueue interface {
+	EnqueueLimited(ctx context.Context) error
+	// Launch begins to execute workflows, until Stop is called.
+	Launch(ctx context.Context) error
+	// CountStored is as in Workflows.
+	CountStored(ctx context.Context) (workflows, checkpoints int64, err error)
+}
+
+// LimitedConcurrency is the concurrency of a LimitedQueue.
+const LimitedConcurrency = 20
+
+// Step is the function of a step.
+type Step = func(context.Context) (Payload, error)
+
+// FlowSettings are the differences of a Flow from the default settings.
+type FlowSettings struct {
+	IsStrict    bool // ignored by a revision without Options.Strict
+	IsPipelined bool // the five steps have MayRepeatAfterCrash
+	LimitedStep Step // the step of the LimitedQueue; without it, the engine has no limit
+}
+
+// Call is a call on a run that an earlier method has prepared. It checks its own result.
+type Call = func(context.Context) error
+
+// Flow is package flow of any revision. Until Launch is called, it only starts runs and waits for them, as a web server does.
 type Flow interface {
 	Workflows
+	LimitedQueue
 	// StartWaiting starts a run and returns when the run is suspended in WaitForSignal. The function finish sends the
 	// signal and waits for the run's result.
-	StartWaiting(ctx context.Context) (finish func(context.Context) error, err error)
+	StartWaiting(ctx context.Context) (finish Call, err error)
+	// StartAnswering starts a run and returns when the run is suspended in Answer. If stepTime is positive, a step of that
+	// duration follows each Answer. The function ask sends a request and waits for its reply.
+	StartAnswering(ctx context.Context, stepTime time.Duration) (ask Call, err error)
+	// RunChildren starts a run with a Map of n children of one step, and waits for its result.
+	RunChildren(ctx context.Context, n int) error
+	// StartParent is like RunChildren, but returns when the run is suspended and waits for a further child. The function
+	// finish lets that child end, and waits for the run's result.
+	StartParent(ctx context.Context, n int) (finish Call, err error)
 }

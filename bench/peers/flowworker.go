@@ -1,0 +1,58 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
+)
+
+// A flow worker is a copy of this program that executes workflows. It answers each line of its input with its CPU time,
+// and stops when its input is closed.
+const envFlowWorker = "MONGOSTORE_PEERS_FLOW_WORKER" // the name of the peer
+
+// runFlowWorker is the main function of a flow worker.
+func runFlowWorker(ctx context.Context, name, uri string) error {
+	answer := func() error {
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			cpu, err := ownCPU()
+			if err != nil {
+				return err
+			}
+			fmt.Println(int64(cpu))
+		}
+		return nil
+	}
+	if name == dbosName {
+		return withRunningDBOS(ctx, uri, func(jobs.Workflows) error { return answer() })
+	}
+	return withFlowAt(ctx, name, uri, strictFlow, options.Client(), launchAnd(ctx, func(jobs.Flow) error { return answer() }))
+}
+
+// withFlowWorkers calls use while n flow workers execute the peer's workflows. m counts their CPU time.
+func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use func() error) error {
+	if n == 0 {
+		return use()
+	}
+	cmd, in, out, err := startSelf(ctx, envFlowWorker+"="+name, envChildURI+"="+uri)
+	if err != nil {
+		return err
+	}
+	readCPU := func() (cpu time.Duration, err error) {
+		if _, err = fmt.Fprintln(in); err == nil {
+			_, err = fmt.Fscanln(out, &cpu)
+		}
+		return cpu, err
+	}
+	if _, err = readCPU(); err == nil { // the first answer shows that the worker is ready
+		m.workerCPUs = append(m.workerCPUs, readCPU)
+		err = withFlowWorkers(ctx, n-1, name, uri, m, use)
+	}
+	return errors.Join(err, in.Close(), cmd.Wait())
+}

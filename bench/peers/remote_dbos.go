@@ -1,0 +1,49 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/dbos-inc/dbos-transact-golang/dbos"
+
+	"github.com/execstore/mongostore/bench/peers/internal/jobs"
+)
+
+// dbosQueueClient enqueues workflows for another process, and polls for their results.
+type dbosQueueClient struct {
+	*dbosEngine
+	poll time.Duration
+}
+
+// withDBOSQueue calls use with a client whose workflows a flow worker executes, on a fresh database.
+// The worker polls the queue, and the client polls for each result, at the given interval instead of once a second.
+func withDBOSQueue(ctx context.Context, p peer, poll time.Duration, m *meter, use func(jobs.Workflows) error) error {
+	uri, err := p.recreateDatabase(ctx, "flow")
+	if err != nil {
+		return err
+	}
+	engine, err := openDBOS(ctx, uri, jobs.Settings{})
+	if err != nil {
+		return err
+	}
+	d := dbosQueueClient{engine.(*dbosEngine), poll}
+	defer d.Stop()
+	if _, err := dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(poll)); err != nil {
+		return err
+	}
+	return withFlowWorkers(ctx, 1, p.name, uri, m, func() error { return use(d) })
+}
+
+func (d dbosQueueClient) RunWorkflow(context.Context) (int, error) {
+	handle, err := dbos.Enqueue[int](d.client, dbosQueue, fiveStepName, jobs.SamplePayload)
+	if err != nil {
+		return 0, err
+	}
+	return handle.GetResult(dbos.WithHandlePollingInterval(d.poll))
+}
+
+func (d dbosQueueClient) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {
+	return countStoredDBOS(ctx, d.pool)
+}
+
+func (d dbosQueueClient) Stop() { d.Close() }
