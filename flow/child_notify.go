@@ -48,12 +48,14 @@ func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Tim
 	if _, err := q.checkpoints.Insert(ctx, child.parentGeneration(), cp); err != nil {
 		return err
 	}
-	return q.update(ctx, child.ParentID, func(parent *run, ch *mongostore.Changes) error {
-		if !parent.isUnfinishedIn(child.Parent.Generation) {
-			return errUnchanged
-		}
-		parent.forceWake(ch)
-		return nil
+	return q.parentWakes.share(ctx, child.parentGeneration(), func() error {
+		return q.update(ctx, child.ParentID, func(parent *run, ch *mongostore.Changes) error {
+			if !parent.isUnfinishedIn(child.Parent.Generation) {
+				return errUnchanged
+			}
+			parent.forceWake(ch)
+			return nil
+		})
 	})
 }
 

@@ -21,6 +21,7 @@ type queue struct {
 	checkpoints   *runlog.Store
 	orphanCleaner *runlog.OrphanCleaner
 	clock         mongostore.Clock
+	parentWakes   parentWakes
 	openLimits    func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
 }
 
