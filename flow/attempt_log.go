@@ -49,7 +49,10 @@ func (l *attemptLog) noteFailure(s *step) {
 // noteRunning lists try as in progress, until end is called.
 func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 	now := l.activation.now()
-	l.activation.locked(func() { l.running = withKey(l.running, try, now) })
+	l.activation.locked(func() {
+		l.running = withKey(l.running, try, now)
+		l.activation.publisher.syncRepliesLocked()
+	})
 	return func() { l.activation.locked(func() { delete(l.running, try) }) }
 }
 

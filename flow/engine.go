@@ -103,6 +103,7 @@ type Engine struct {
 	schedules       []*schedule
 
 	timeSlice            time.Duration
+	maxWatchInterval     time.Duration
 	pipelineDelay        time.Duration
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp              atomic.Bool
@@ -156,6 +157,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	}
 	e := &Engine{queue: q, opts: opts, userStore: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger)}
 	e.histories.MaxBytes, e.pipelineDelay, e.timeSlice = defaultHistoryCacheBytes, defaultPipelineDelay, defaultTimeSlice
+	e.maxWatchInterval = maxSnapshotAge / 2
 	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphanCleaner, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {

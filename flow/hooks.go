@@ -47,6 +47,6 @@ func exposeInternals(e *Engine) engineInternals {
 		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,
 		StreamDelay: &e.streams.WriteDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.MaxWritePause,
 		MaxHistoryCacheBytes: &e.histories.MaxBytes, Activate: e.activate, ReadVersions: e.readVersions,
-		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders,
+		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders, MaxWatchInterval: &e.maxWatchInterval,
 	}
 }

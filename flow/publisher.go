@@ -17,12 +17,21 @@ type publisher struct {
 	draft, released  publication
 	hasReleased      bool
 	hasPassedReplies bool // the replay has repeated the last Answer that the stored state includes
+	syncedReplyCount int  // the number of released replies for which the syncer has been woken
 }
 
 type publication struct {
 	state      *payload
 	replies    []request // only their Signal and their answer are set
 	lastSignal int64     // the number of the signal that the latest Answer has handled
+	// isStateOlder means that the run has a state, and has not set it since the latest Answer took its signal. The function may set it after
+	// a quick step. If the reply were stored first, a caller of Ask could then read a state that lacks its request.
+	isStateOlder bool
+}
+
+// beginAnswer is called before the function of an Answer.
+func (p *publisher) beginAnswer() {
+	p.activation.locked(func() { p.draft.isStateOlder = p.draft.state != nil || p.activation.initial.Published != nil })
 }
 
 // addReply records the result of an Answer, whose signal has the given number.
@@ -56,7 +65,32 @@ func (p *publisher) releaseLocked(hasSucceeded bool) {
 	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()
 	if p.hasReleased = true; !isBehind || hasSucceeded || len(p.draft.replies) > 0 {
 		p.released = p.draft
+		p.syncRepliesLocked()
 	}
+}
+
+// syncRepliesLocked makes the syncer commit new replies while an attempt is running, so that Ask does not wait for a slow step. Otherwise
+// the run usually suspends at once, and that commit stores them.
+func (p *publisher) syncRepliesLocked() {
+	if a := p.activation; len(a.attempts.running) > 0 && len(p.released.replies) > p.syncedReplyCount && !p.released.isStateOlder {
+		p.syncedReplyCount = len(p.released.replies)
+		a.syncer.wake()
+	}
+}
+
+// saveReplies commits the progress if the run lacks a released reply. While the state is older than the replies, it leaves both to the
+// watcher or the final commit.
+func (p *publisher) saveReplies() error {
+	isNew := func(q request) bool { return !q.IsAnswered() && p.releasedReplyLocked(q) >= 0 }
+	return p.activation.saveProgressUnless(func(r *run) (skips bool) {
+		p.activation.locked(func() { skips = p.released.isStateOlder || !slices.ContainsFunc(r.Requests, isNew) })
+		return skips
+	})
+}
+
+// releasedReplyLocked returns the index of the reply to q in p.released.replies, or -1.
+func (p *publisher) releasedReplyLocked(q request) int {
+	return slices.IndexFunc(p.released.replies, func(reply request) bool { return reply.Signal == q.Signal })
 }
 
 // applyLocked writes the state and the answers into r, and reports whether any is new. Call it after signalState.applyLocked.
@@ -85,7 +119,7 @@ func (p *publisher) applyLocked(r *run) (hasChanged bool) {
 // answerLocked returns this activation's answer to q, if any. If the payload did not decode, it drops the signal from r. A deploy could
 // otherwise apply a request for which Ask has returned ErrInvalid.
 func (p *publisher) answerLocked(r *run, q request) (_ request, ok bool) {
-	if i := slices.IndexFunc(p.released.replies, func(reply request) bool { return reply.Signal == q.Signal }); i >= 0 {
+	if i := p.releasedReplyLocked(q); i >= 0 {
 		return p.released.replies[i], true
 	}
 	cause := p.activation.signals.decodeErrors[q.Signal]

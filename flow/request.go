@@ -22,6 +22,9 @@ import (
 // process can read them without the workflow's code. The cost is that the stored replies are read and written each time that the run
 // continues.
 //
+// The reply does not wait for a step that follows, so Ask can return before that step has had its effect. But if the run has a state, and
+// has not called SetState since fn began, the reply waits for up to half a second. A SetState after a quick step is then stored with it.
+//
 // A request that WaitForSignal has taken stays unanswered until a deploy replaces that call with Answer. After Resume of a failed child,
 // the parent replays the Select that chose the child, so requests wait until the child has ended again.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
@@ -30,6 +33,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 	}
 	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
 	if err == nil {
+		c.activation.publisher.beginAnswer()
 		c.activation.publisher.addReply(c, number, fn(in))
 		if c.activation.opts.Strict { // the reply may have reported a failed step, so Resume must not retry that step
 			c.resumableFailures = nil
@@ -39,7 +43,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 }
 
 // Ask sends a request to a run, waits until an Answer with the same name has handled it, and decodes the result into reply, which may be
-// nil. A request is a signal, so it waits while the run is queued, paused or in a step. Ask waits as Handle.Result does.
+// nil. A request is a signal, so it waits while the run is queued, paused or in a step. Ask polls as Handle.Result does after Start.
 //
 // key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, also after
 // ContinueAsNew, a rerun or the run's end. A run keeps its latest 100 replies and those of the last minute, up to 1 MiB in all.

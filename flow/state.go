@@ -27,7 +27,7 @@ func (c *Context) SetState(v any) {
 	a := c.activation
 	state, err := a.encodeUntyped(c.RunID(), "state", v, maxStateOrReplyBytes)
 	c.blockIfInvalid("SetState", err)
-	a.locked(func() { a.publisher.draft.state = &state })
+	a.locked(func() { a.publisher.draft.state, a.publisher.draft.isStateOlder = &state, false })
 }
 
 // State decodes the run's latest value of Context.SetState into v, and returns the run's status, such as "WAITING". It leaves v unchanged

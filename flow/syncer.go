@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/wait"
 )
 
-// runSyncer keeps an activation and its stored run in sync, in a background goroutine. It commits changed tickets, and reads admissions and
-// cancellations. Otherwise one slow step would keep the other branches from taking or freeing slots.
+// runSyncer keeps an activation and its stored run in sync, in a background goroutine. It commits changed tickets and new replies, and
+// reads admissions and cancellations. Otherwise one slow step would delay Ask, and keep the other branches from taking or freeing slots.
 type runSyncer struct {
 	activation    *activation
 	storedVersion atomic.Int64 // a version that the run is known to have reached
@@ -32,7 +32,7 @@ type runSyncer struct {
 }
 
 const (
-	// syncBatchDelay is the wait before each commit, so that several branches share one commit, or the activation's final commit replaces it.
+	// syncBatchDelay precedes each commit of tickets, so that several branches share it, or the activation's final commit replaces it.
 	syncBatchDelay = 2 * time.Millisecond
 	syncRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.
@@ -73,10 +73,16 @@ func (k *runSyncer) run(ctx context.Context) {
 		case <-k.wakeups:
 		case <-ctx.Done():
 		}
+		var err error
+		if ctx.Err() == nil {
+			err = a.publisher.saveReplies()
+		}
 		if !wait.For(ctx, syncBatchDelay) || ctx.Err() != nil {
 			return
 		}
-		err := a.tickets.save()
+		if err == nil {
+			err = a.tickets.save()
+		}
 		if err == nil && (k.isRunMissing.Swap(false) || k.storedVersion.Load() > a.view.latest().Version) {
 			_, err = a.view.refresh()
 		}

@@ -15,7 +15,7 @@ import (
 // slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting branch gets its signal. It
 // also enforces the run's deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
-	interval := min(max(a.timeSlice/10, 10*time.Millisecond), maxSnapshotAge/2)
+	interval := min(max(a.timeSlice/10, 10*time.Millisecond), a.maxWatchInterval)
 	quit, done := make(chan struct{}), make(chan struct{})
 	begin := time.AfterFunc(interval, func() {
 		defer close(done)

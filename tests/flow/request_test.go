@@ -105,6 +105,62 @@ func TestBranchRepliesWhileItsSiblingWorks(t *testing.T) {
 	})
 }
 
+func TestReplyDoesNotWaitForASlowStep(t *testing.T) {
+	t.Parallel()
+	answer := func(c *flow.Context) error { return answerAdd(c, new(int)) }
+	for name, workflow := range map[string]func(c *flow.Context, slow, waitForSlow call) error{
+		"the step follows": func(c *flow.Context, slow, _ call) error { return inOrder(answer, slow)(c) },
+		"the state is set in between": func(c *flow.Context, slow, _ call) error {
+			setState := func(c *flow.Context) error { c.SetState(1); return nil }
+			return inOrder(setState, answer, setState, slow)(c)
+		},
+		"the step is in another branch": func(c *flow.Context, slow, waitForSlow call) error {
+			return flow.Parallel(c, slow, inOrder(waitForSlow, answer))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAskedRun(t, func(t *testing.T, r *askedRun) {
+				pass, reached, open := newGate(r.fixture)
+				r.start(func(c *flow.Context, _ int) (int, error) {
+					return 0, workflow(c,
+						func(c *flow.Context) error { return stepThatCalls(c, "slow", pass) },
+						func(c *flow.Context) error {
+							return stepThatCalls(c, "first", func() { awaitClosed(r.fixture, reached) })
+						})
+				})
+				*internalsOf(r.e).TimeSlice, *internalsOf(r.e).MaxWatchInterval = 24*time.Hour, time.Hour // no periodic save
+				r.send("a", 5)
+				drained := r.drainAside(r.e)
+
+				r.requireReply("a", 5)
+				open()
+				r.awaitClosed(drained)
+				r.requireStatus(r.e, "r", "DONE")
+			})
+		})
+	}
+}
+
+func TestReplyWaitsForAStateThatIsSetAfterAQuickStep(t *testing.T) {
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		r.start(func(c *flow.Context, sum int) (int, error) {
+			c.SetState(sum)
+			_ = answerAdd(c, &sum)
+			work := func(context.Context) error { time.Sleep(50 * time.Millisecond); return nil }
+			_ = flow.Do(c, "work", work, flow.StepOptions{Interruptible: true}) // such a step also starts the syncer
+			return addForever(c, sum)
+		})
+		*internalsOf(r.e).TimeSlice, *internalsOf(r.e).MaxWatchInterval = 24*time.Hour, time.Hour
+		r.send("a", 5)
+		before := r.describe(r.e, "r").Summary.Version
+		r.drain(r.e)
+
+		require.Equal(t, before+1, r.describe(r.e, "r").Summary.Version, "one commit stores the reply and the state")
+		r.requireReply("a", 5)
+		require.Equal(t, 5, r.state())
+	})
+}
+
 func TestRequestWaitsWhileItsRunIsQueued(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {

@@ -9,6 +9,7 @@ import (
 // settings. No lock guards those, so change them only while the engine is idle.
 type EngineInternals[Event any] struct {
 	TimeSlice            *time.Duration // after this time, an activation ends early
+	MaxWatchInterval     *time.Duration // how often a long activation reads its run and stores its state
 	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
 	ExtraWriteTime       *time.Duration // added to the time that the write of an outcome gets during a shutdown
 	StreamDelay          *time.Duration // after this time, buffered items are written; zero means the interval of the system clock
