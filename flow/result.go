@@ -19,8 +19,9 @@ type Handle[Out any] struct {
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
-// once. Otherwise it polls, at intervals of about a tenth of the time waited so far, from 20 ms to 1 s. In the first second
-// after Start, it does not poll while this engine executes the run. It keeps waiting while the server is unavailable.
+// once. Otherwise it polls, at intervals of about a tenth of the time waited so far, from 20 ms to 1 s. In the first 50 ms
+// after Start, an engine with few waiting callers polls as often as every 4 ms. In the first second after Start, Result does not
+// poll while this engine executes the run. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
 // If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.
@@ -58,11 +59,8 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	defer unregister()
 	ctx = mongox.MarkRetried(ctx)
 	load := func() (*run, error) {
-		if _, isHere := h.engine.activationsByRunID.Load(h.id); isHere && time.Since(h.createdAt) < maxResultPollInterval {
-			return nil, nil // no need to poll yet: this engine is executing the new run, and will notify w
-		}
 		r := new(run)
 		return r, h.engine.runs.Load(ctx, h.id, r)
 	}
-	return w.await(ctx, h.createdAt, load, isOver)
+	return h.engine.await(ctx, w, h.createdAt, load, isOver)
 }

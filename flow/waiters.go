@@ -13,6 +13,7 @@ import (
 
 // runWaiter is a call of Result or Ask. It polls its run, and also receives the run if this engine commits the awaited change.
 type runWaiter struct {
+	runID     string
 	isAwaited func(*run) bool
 	committed chan *run
 	sendTurn  chan struct{} // shared by the waiters of a run; it holds a value while one of them sends a request
@@ -24,7 +25,7 @@ type runWaiters struct {
 }
 
 func (all *runWaiters) register(id string, isAwaited func(*run) bool) (w *runWaiter, unregister func()) {
-	w = &runWaiter{isAwaited: isAwaited, committed: make(chan *run, 1), sendTurn: make(chan struct{}, 1)}
+	w = &runWaiter{runID: id, isAwaited: isAwaited, committed: make(chan *run, 1), sendTurn: make(chan struct{}, 1)}
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.byID = withKey(all.byID, id, append(all.byID[id], w))
@@ -36,6 +37,12 @@ func (all *runWaiters) register(id string, isAwaited func(*run) bool) (w *runWai
 			delete(all.byID, id)
 		}
 	}
+}
+
+func (all *runWaiters) countRuns() int {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return len(all.byID)
 }
 
 // notify passes r to its waiters without copying it, so the caller must not change r afterwards.
@@ -52,12 +59,24 @@ func (all *runWaiters) notify(r *run) {
 const (
 	minResultPollInterval = 20 * time.Millisecond
 	maxResultPollInterval = time.Second
+
+	// A worker in another process often responds within earlyPollPeriod of Start or Ask, but never within minResponseTime.
+	minResponseTime         = 8 * time.Millisecond
+	earlyPollPeriod         = 50 * time.Millisecond
+	earlyPollIntervalPerRun = 4 * time.Millisecond // multiplied by the number of awaited runs, so that a busy engine polls no more often
 )
 
-// await returns the first version of the run for which isOver reports true. It first polls minResultPollInterval after writtenAt. load may
-// return a nil run in order to skip a poll.
-func (w *runWaiter) await(ctx context.Context, writtenAt time.Time, load func() (*run, error), isOver func(*run) bool) (*run, error) {
-	began, poll := time.Now(), time.NewTimer(minResultPollInterval-time.Since(writtenAt))
+// await returns the first version of w's run for which isOver reports true. writtenAt is when this engine stored the run or the request.
+func (e *Engine) await(
+	ctx context.Context, w *runWaiter, writtenAt time.Time, load func() (*run, error), isOver func(*run) bool,
+) (*run, error) {
+	began, poll := time.Now(), time.NewTimer(0)
+	nextPollAfter := func(now time.Time) time.Time {
+		return nextPollTime(now, now.Sub(began), shortestPollInterval(now.Sub(writtenAt), e.waiters.countRuns()))
+	}
+	if earliest := writtenAt.Add(minResponseTime); earliest.After(began) {
+		poll.Reset(time.Until(nextPollAfter(earliest)))
+	}
 	defer poll.Stop()
 	var backoff mongox.Backoff
 	for lastProblem := ""; ; {
@@ -68,8 +87,11 @@ func (w *runWaiter) await(ctx context.Context, writtenAt time.Time, load func() 
 			return nil, wait.WithLastProblem(ctx.Err(), lastProblem)
 		case r = <-w.committed:
 		case <-poll.C:
-			r, err = load()
-			poll.Reset(backoff.Delay(err, untilNextPoll(began, time.Now())))
+			// While this engine executes the run, it notifies w. Poll after a second anyway, in case the activation has stalled.
+			if _, isHere := e.activationsByRunID.Load(w.runID); !isHere || time.Since(writtenAt) >= maxResultPollInterval {
+				r, err = load()
+			}
+			poll.Reset(backoff.Delay(err, time.Until(nextPollAfter(time.Now()))))
 		}
 		switch {
 		case runlog.IsFinalReadError(err):
@@ -85,14 +107,22 @@ func (w *runWaiter) await(ctx context.Context, writtenAt time.Time, load func() 
 	}
 }
 
-// untilNextPoll returns about a tenth of the time waited. It rounds the poll's time, so that waiters load together, and share commands.
-func untilNextPoll(began, now time.Time) time.Duration {
-	interval := min(max(now.Sub(began)/10, minResultPollInterval), maxResultPollInterval)
+func shortestPollInterval(sinceWrite time.Duration, awaitedRuns int) time.Duration {
+	if sinceWrite < earlyPollPeriod {
+		return min(time.Duration(awaitedRuns)*earlyPollIntervalPerRun, minResultPollInterval)
+	}
+	return minResultPollInterval
+}
+
+// nextPollTime adds about a tenth of the time waited to now. It rounds the result, so that waiters load together, and share commands. Their
+// callers then also start their next runs together, and those runs share the commands of all their steps.
+func nextPollTime(now time.Time, waited, shortest time.Duration) time.Time {
+	interval := min(max(waited/10, shortest), maxResultPollInterval)
 	unit := maxResultPollInterval
 	for unit > interval {
 		unit /= 2
 	}
-	return max(now.Add(interval).Round(unit).Sub(now), minResultPollInterval)
+	return now.Add(now.Add(interval).Round(max(unit, shortest)).Sub(now)) // Round drops the reading of the monotonic clock
 }
 
 type sharedLoad struct {

@@ -9,10 +9,19 @@ import (
 
 func TestWaitersPollAtTheSameInstants(t *testing.T) {
 	t.Parallel()
-	now, instants := time.Unix(1e9, 0), map[time.Time]bool{}
-	for range 1000 {
-		now = now.Add(time.Millisecond)
-		instants[now.Add(untilNextPoll(now.Add(-time.Minute), now))] = true
+	for waited, want := range map[time.Duration]int{0: 51, 250 * time.Millisecond: 51, time.Minute: 2} {
+		now, instants := time.Unix(1e9, 0), map[time.Time]bool{}
+		for range 1000 {
+			now = now.Add(time.Millisecond)
+			instants[nextPollTime(now, waited, minResultPollInterval)] = true
+		}
+		require.Len(t, instants, want, waited)
 	}
-	require.Len(t, instants, 2)
+}
+
+func TestOnlyAQuietEnginePollsOftenAndOnlyAfterItsWrite(t *testing.T) {
+	t.Parallel()
+	require.Equal(t, 4*time.Millisecond, shortestPollInterval(10*time.Millisecond, 1))
+	require.Equal(t, 20*time.Millisecond, shortestPollInterval(10*time.Millisecond, 32))
+	require.Equal(t, 20*time.Millisecond, shortestPollInterval(50*time.Millisecond, 1))
 }

@@ -100,7 +100,7 @@ func TestResultPollsLessOftenTheLongerItWaits(t *testing.T) {
 		defer cancel()
 		var polls atomic.Int32
 		client := clientWithCommandHook(f, "find flow_executions", func() {
-			if polls.Add(1) == 20 {
+			if polls.Add(1) == 30 {
 				cancel()
 			}
 		})
@@ -111,8 +111,8 @@ func TestResultPollsLessOftenTheLongerItWaits(t *testing.T) {
 		_, err := run.Result(ctx)
 
 		require.ErrorIs(t, err, context.Canceled)
-		// Ten pauses of 20 ms, and nine that each add a tenth. A slow machine only takes longer.
-		require.Greater(t, time.Since(began), 470*time.Millisecond)
+		// 29 pauses of 20 ms would take 580 ms. A slow machine only takes longer.
+		require.Greater(t, time.Since(began), 900*time.Millisecond)
 	})
 }
 
