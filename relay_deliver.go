@@ -170,7 +170,8 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
-	if wakeups == 0 {
+	// No commit wakes a Drain. But the handler of a run's timer emits the run's wake event, which needs no second claim either.
+	if hasWokenRun := r.store.handlersEndWithAck && len(l.Timers) > 0 && sc.hasHandlerCommitted(); wakeups == 0 && !hasWokenRun {
 		return nil
 	}
 	next, cached := sc.copyLeaseWithCommittedEvents(wakeups)

@@ -148,24 +148,22 @@ func (c *Clock) advanceTo(t time.Time) {
 	}
 }
 
-// drainRelays runs the relays one after the other until none of them delivers anything.
-func drainRelays(ctx context.Context, relays []Relay) (delivered int, err error) {
-	for {
-		round := 0
-		for _, relay := range relays {
-			if bus, ok := adminStoreOf(relay).(*admin.Deliveries); ok {
-				relay = bus
-			}
-			n, err := relay.Drain(ctx)
-			if err != nil {
-				return delivered, err
-			}
-			round += n
+// drainRelays runs the relays in turn, until each has been drained since another last delivered anything.
+func drainRelays(ctx context.Context, relays []Relay) (delivered int, _ error) {
+	for turn, drained := 0, 0; drained < len(relays); turn++ {
+		relay := relays[turn%len(relays)]
+		if bus, ok := adminStoreOf(relay).(*admin.Deliveries); ok {
+			relay = bus
 		}
-		if delivered += round; round == 0 {
-			return delivered, nil
+		n, err := relay.Drain(ctx)
+		if err != nil {
+			return delivered, err
+		}
+		if delivered, drained = delivered+n, drained+1; n > 0 {
+			drained = 1
 		}
 	}
+	return delivered, nil
 }
 
 // earliestDueTime returns the earliest time at which any of the relays has work to do, or the zero time if

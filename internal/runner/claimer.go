@@ -111,18 +111,22 @@ func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 			return ctx.Err()
 		}
 		st.drainIDsFromWakeCalls()
+		select {
+		case <-st.drainSignal: // this claim serves the signal
+		default:
+		}
 		busy := st.numHeldLeases() > 0
 		d.IsDrain, d.Exhaustive = true, !busy
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
 			return err
-		case n > 0 || more:
+		case more:
 			continue
-		case !busy:
+		case n == 0 && !busy:
 			return nil
 		}
-		select { // wait for a change in the running work, whose completion may make more work due
-		case <-st.workerCapacityChanged:
+		select { // another claim would find little, so wait until running work may have made more work due
+		case <-st.drainSignal:
 		case <-ctx.Done():
 		}
 	}

@@ -97,6 +97,7 @@ type Runner[T comparable] struct {
 	wakeSignal                     chan struct{} // signaled by Wake
 	pollRescheduled                chan struct{} // signaled when nextPollAt moves earlier
 	workerCapacityChanged          chan struct{} // signaled when the workers may be able to take more work
+	drainSignal                    chan struct{} // signaled by WakeDrain
 }
 
 // New returns a Runner for source.
@@ -104,6 +105,7 @@ func New[T comparable](source Source[T], cfg Config) *Runner[T] {
 	return &Runner[T]{
 		source: source, cfg: cfg, heldLeases: map[T]*heldLease[T]{}, heldLeasesByID: map[string]*heldLease[T]{},
 		wakeSignal: make(chan struct{}, 1), pollRescheduled: make(chan struct{}, 1), workerCapacityChanged: make(chan struct{}, 1),
+		drainSignal: make(chan struct{}, 1),
 	}
 }
 

@@ -35,7 +35,7 @@ func (r *Runner[T]) wakeLocked(id string) {
 }
 
 // WakeDrain makes a Drain that waits for running work look for new work at once.
-func (r *Runner[T]) WakeDrain() { wait.TrySend(r.workerCapacityChanged, struct{}{}) }
+func (r *Runner[T]) WakeDrain() { wait.TrySend(r.drainSignal, struct{}{}) }
 
 // WakeAt schedules a poll no later than t.
 func (r *Runner[T]) WakeAt(t time.Time) {

@@ -149,5 +149,6 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	held.expiryTimer.Stop()
 	held.cancel(nil)
 	wait.TrySend(st.workerCapacityChanged, struct{}{})
+	st.WakeDrain()
 	st.activeLeasesAndWorkers.Done()
 }
