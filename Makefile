@@ -10,7 +10,7 @@
 #   HOSTS      long makes test/hosts inject 30 faults, and record the result
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
-#   SUITE      another benchmark for bench/peers: members, slow or sustained
+#   SUITE      another benchmark for bench/peers: members, history, slow or sustained
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
 

@@ -3,6 +3,7 @@
 //
 //	peers           measure the rows with no-op handlers
 //	peers members   measure some of those rows on three members that are 1 ms apart
+//	peers history   measure runs with many children or requests
 //	peers slow      measure the rows with slow handlers
 //	peers sustained measure minutes of full load, and a large backlog
 //
@@ -44,12 +45,14 @@ func run(ctx context.Context) error {
 		return runNoop(ctx)
 	case "members":
 		return runMembers(ctx)
+	case "history":
+		return runHistory(ctx)
 	case "slow":
 		return runSlow(ctx)
 	case "sustained":
 		return runSustained(ctx)
 	default:
-		return fmt.Errorf("unknown command %q: want members, slow or sustained", command)
+		return fmt.Errorf("unknown command %q: want members, history, slow or sustained", command)
 	}
 }
 

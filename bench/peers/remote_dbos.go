@@ -9,15 +9,17 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
+// dbosPolls are the intervals at which DBOS polls its queue and the result of each workflow. Both default to a second.
+type dbosPolls struct{ queue, result time.Duration }
+
 // dbosQueueClient enqueues workflows for another process, and polls for their results.
 type dbosQueueClient struct {
 	*dbosEngine
-	poll time.Duration
+	polls dbosPolls
 }
 
 // withDBOSQueue calls use with a client whose workflows a flow worker executes, on a fresh database.
-// The worker polls the queue, and the client polls for each result, at the given interval instead of once a second.
-func withDBOSQueue(ctx context.Context, p peer, poll time.Duration, m *meter, use func(jobs.Workflows) error) error {
+func withDBOSQueue(ctx context.Context, p peer, polls dbosPolls, m *meter, use func(jobs.Workflows) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
@@ -26,9 +28,9 @@ func withDBOSQueue(ctx context.Context, p peer, poll time.Duration, m *meter, us
 	if err != nil {
 		return err
 	}
-	d := dbosQueueClient{engine.(*dbosEngine), poll}
+	d := dbosQueueClient{engine.(*dbosEngine), polls}
 	defer d.Stop()
-	if _, err := dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(poll)); err != nil {
+	if _, err := dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(polls.queue)); err != nil {
 		return err
 	}
 	return withFlowWorkers(ctx, 1, p.name, uri, m, func() error { return use(d) })
@@ -39,7 +41,7 @@ func (d dbosQueueClient) RunWorkflow(context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return handle.GetResult(dbos.WithHandlePollingInterval(d.poll))
+	return handle.GetResult(dbos.WithHandlePollingInterval(d.polls.result))
 }
 
 func (d dbosQueueClient) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {

@@ -20,6 +20,7 @@ type Results struct {
 	NoopResults
 	Limited NoopResults `json:"limited,omitzero"` // the rows with limitedPrefix, which can be measured alone
 	Members NoopResults `json:"members"`
+	History NoopResults `json:"history"`
 	Slow    SlowResults `json:"slow"`
 
 	Sustained map[string]NoopResults `json:"sustained,omitempty"` // by row, because each can be measured alone

@@ -142,7 +142,8 @@ func loneFlowRows(runs int) []rowSpec {
 	return append(flowRows("flow/single", 1, jobCounts{runs, runs, 0, runs}), signal)
 }
 
-// flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining, so both rows compare with its ordinary steps.
+// flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining, so both rows
+// compare with its ordinary steps.
 func flowRows(name string, callers int, counts jobCounts) []rowSpec {
 	return []rowSpec{
 		{name: name, run: workflowRow(callers, jobs.FlowSettings{}), jobs: counts},

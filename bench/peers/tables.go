@@ -77,11 +77,11 @@ var noopTables = []table{
 		{result: limitedPrefix + "/50ms/cpu", label: "… CPU per workflow, µs"},
 		{result: limitedPrefix + "/50ms/commands", label: "… commands per workflow"},
 	}},
-	{"The worker in another process", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, remoteLines[:5]},
+	{"The worker in another process", []column{{mongostoreName, "flow"}, {dbosName, dbosName}}, remoteLines[:6]},
 	{"Cost of package flow", []column{{mongostoreName, "flow"}, {stepsRow, "plain commits"}}, []line{
 		{result: "flow/concurrent/cpu", label: "32 callers: CPU per workflow, µs"},
 	}},
-	{"Requests, children and limits", baseColumns, remoteLines},
+	{"Separate workers and limits, by revision", baseColumns, remoteLines},
 	{baseTitle, baseColumns, []line{
 		{result: "flow/single", label: "`flow`, one caller, workflows/s"},
 		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
@@ -109,19 +109,12 @@ var noopTables = []table{
 var remoteLines = []line{
 	{result: "flow/remote/concurrent", label: "32 callers, workflows/s"},
 	{result: "flow/remote/concurrent/cpu", label: "… CPU per workflow, µs"},
+	{result: "flow/remote/concurrent/cpu/client", label: "… client CPU per workflow, µs"},
 	{result: "flow/remote/concurrent/commands", label: "… commands per workflow"},
 	{result: "flow/remote/single", label: "one caller, workflows/s"},
 	{result: "flow/remote/single/commands", label: "… commands per workflow"},
 	{result: "flow/remote/ask", label: "`Ask`, µs"},
 	{result: "flow/remote/ask/slow", label: "`Ask` before a slow step, µs"},
-	{result: "flow/children/one", label: "1,000 children, one worker: children/s"},
-	{result: "flow/children/one/commands", label: "… commands per child"},
-	{result: "flow/children/three", label: "1,000 children, three workers: children/s"},
-	{result: "flow/children/three/commands", label: "… commands per child"},
-	{result: "flow/history/wake/100", label: "a child's end after 100 others, documents examined"},
-	{result: "flow/history/wake/1000", label: "… after 1,000"},
-	{result: "flow/history/ask/100", label: "a request after 100 others, bytes"},
-	{result: "flow/history/ask/1000", label: "… after 1,000"},
 	{result: limitedPrefix, label: "one empty step under a limit, workflows/s"},
 	{result: limitedPrefix + "/commands", label: "… commands per workflow"},
 	{result: limitedPrefix + "/50ms", label: "one step of 50 ms under a limit, workflows/s"},
@@ -139,3 +132,14 @@ var membersTable = table{"Three members", baseColumns, append(rawWriteLines, []l
 	{result: "latency/local", label: "enqueue to handler, same process, µs"},
 	{result: "latency/remote", label: "enqueue to handler, another process, µs"},
 }...)}
+
+var historyTable = table{"Long histories", baseColumns, []line{
+	{result: "history/children/one", label: "1,000 children, one worker: children/s"},
+	{result: "history/children/one/commands", label: "… commands per child"},
+	{result: "history/children/three", label: "1,000 children, three workers: children/s"},
+	{result: "history/children/three/commands", label: "… commands per child"},
+	{result: "history/wake/100", label: "a child's end after 100 others, documents examined"},
+	{result: "history/wake/1000", label: "… after 1,000"},
+	{result: "history/ask/100", label: "a request after 100 others, bytes"},
+	{result: "history/ask/1000", label: "… after 1,000"},
+}}

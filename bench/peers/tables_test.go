@@ -56,6 +56,7 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 	}
 	check(noopGroups(), noopTables...)
 	check(memberGroups(), membersTable)
+	check(historyGroups(), historyTable)
 	sustained := fullSustainedPlan.groups()
 	for _, r := range sustained[0].rows {
 		check(sustained, sustainedTables(r)...)

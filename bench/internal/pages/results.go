@@ -80,8 +80,8 @@ func readResults(root string) (*results, error) {
 	var own []ownRow
 	var peers struct {
 		peerSection
-		Limited, Members, Slow peerSection
-		Sustained              map[string]peerSection
+		Limited, Members, History, Slow peerSection
+		Sustained                       map[string]peerSection
 	}
 	err := errors.Join(
 		harness.ReadJSON(filepath.Join(root, ownResultsFile), &own),
@@ -94,6 +94,7 @@ func readResults(root string) (*results, error) {
 	r.addOwn(own)
 	r.addPeers(peers.peerSection)
 	r.addPeers(peers.Limited)
+	r.addPeers(peers.History)
 	r.addMembers(peers.Members)
 	r.addSlow(peers.Slow)
 	for _, section := range peers.Sustained {

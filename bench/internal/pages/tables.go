@@ -23,6 +23,23 @@ var tables = []table{
 		{"flow/concurrent/cpu", "CPU per workflow, 32 at a time"},
 		{"flow/single/cpu", "CPU per workflow, one at a time"},
 	}},
+	{"separate-worker", []column{{mongostore, "`flow`"}, {dbos, dbos}}, true, []line{
+		{"flow/remote/concurrent", "workflows per second, 32 at a time"},
+		{"flow/remote/single", "workflows per second, one at a time"},
+		{"flow/remote/concurrent/cpu", "CPU per workflow, 32 at a time"},
+		{"flow/remote/ask", "`Ask`"},
+		{"flow/remote/ask/slow", "`Ask` with a slow step after the `Answer`"},
+	}},
+	{"history", []column{{mongostore, "`flow`"}}, false, []line{
+		{"history/children/one", "children finished per second, one worker"},
+		{"history/children/one/commands", "cost of each child"},
+		{"history/children/three", "children finished per second, three workers"},
+		{"history/children/three/commands", "cost of each child"},
+		{"history/wake/100", "examined when a child ends after 100 others"},
+		{"history/wake/1000", "the same after 1,000"},
+		{"history/ask/100", "transferred for a request after 100 others"},
+		{"history/ask/1000", "the same after 1,000"},
+	}},
 	{"requests", []column{{mongostore, "`Ask`"}, {baseline, "`Signal` to `Result`"}}, true, []line{
 		{"requests/latency/local", "caller on the executing engine"},
 		{"requests/latency/history", "the same, run with 100 replies"},
