@@ -7,10 +7,10 @@ import (
 )
 
 var headlines = []struct{ name, label, peer string }{
-	{"flow/concurrent", "five-step workflows finished per second, 32 at a time", dbos},
-	{"flow/remote/concurrent", "the same with the worker in another process (DBOS polls every 20 to 50 ms)", dbos},
-	{"flow/single", "five-step workflows finished per second, one at a time", dbos},
-	{"flow/remote/single", "the same with the worker in another process (DBOS polls every 2 ms)", dbos},
+	{"flow/concurrent", "five-step workflows finished per second, 32 at a time, in the caller's process", dbos},
+	{"flow/remote/concurrent", "the same in another process, with `Strict` (DBOS's worker polls every 50 ms)", dbos},
+	{"flow/single", "five-step workflows finished per second, one at a time, in the caller's process", dbos},
+	{"flow/remote/single", "the same in another process, with `Strict` (DBOS's worker polls every 2 ms)", dbos},
 	{"enqueue", "jobs stored per second, one per call, by 32 callers", river},
 	{"slow/uniform", "time to finish 560 jobs of 200 ms with 16 workers (river polls every 1 ms)", river},
 	{"latency/remote", "delay from storing a job until another process starts it", river},
