@@ -104,7 +104,11 @@ func (w *propertyWorld) start(ctx context.Context, kind string) (*process, func(
 	return p, func() {
 		stop()
 		cancel()
-		w.wg.Go(p.close)
+		w.wg.Go(func() {
+			p.close()
+			// A killed client's last notification lasts until its server selections time out, and would count as a leak.
+			_ = store.FlushNotifications(context.Background()) // fails only if its context ends
+		})
 	}
 }
 
