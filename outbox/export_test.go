@@ -16,7 +16,7 @@ var WasAborted = isConfirmedAbort
 
 // AssumeMongos makes the Store treat its server as a mongos.
 func (s *Store) AssumeMongos() {
-	s.chooseTopology(true)
+	s.chooseTopology(mongox.ServerInfo{Router: true})
 	s.serverInfo.Store(&mongox.ServerInfo{Router: true, SupportsSessions: true})
 }
 

@@ -2,7 +2,6 @@ package outbox_test
 
 import (
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -94,30 +93,10 @@ func (b *bundle) requireYieldsTo(t *testing.T, d, successor *outbox.Delivery) {
 // finish lets it continue. The claim must then give its lease back, which restores the token that it has read.
 func (b *bundle) startLateClaim(t *testing.T) (finish func()) {
 	t.Helper()
-	s, proxy := b.proxiedStoreNoRetries(t)
-	s.SetOpTimeout(mongotest.Timeout)
-	s.ExpectNoLocks()
-	selected, release, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	signal, resume := sync.OnceFunc(func() { close(selected) }), sync.OnceFunc(func() { close(release) })
-	t.Cleanup(resume)
-	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if !setsToken(m) {
-			return mongotest.Pass
-		}
-		signal()
-		return mongotest.Hold(release)
-	})
-	var claimed []*outbox.Delivery
-	go func() {
-		var err error
-		claimed, err = s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
-		ended <- err
-	}()
-	mongotest.Receive(t, selected)
+	release, await := b.startHeldClaim(t, setsToken)
 	return func() {
-		resume()
-		require.NoError(t, mongotest.Receive(t, ended))
-		require.Empty(t, claimed)
+		release()
+		require.Empty(t, await())
 	}
 }
 

@@ -6,22 +6,29 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/rawbson"
 )
 
 // directQueries implements topologyQueries for a replica set. There, a read sees all of a transaction's writes or none,
 // and a $group after a $sort reads only one index key per group.
-type directQueries struct{ *Store }
+type directQueries struct {
+	*Store
+	deliveriesWithSnapshotRead *mongo.Collection // on a standalone server, which has no snapshot reads, the same as deliveries
+}
 
 func (directQueries) locate(_ context.Context, ids []string, _ map[string]string) ([]deliveryRef, error) {
 	return mapSlice(ids, func(id string) deliveryRef { return deliveryRef{id: id} }), nil
 }
 
 func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	return q.runKeyQueueCommands(ctx, keyQueueCommands(names), snapshots)
+	return q.runKeyQueueCommands(ctx, q.deliveries, keyQueueCommands(names), snapshots)
 }
 
+// readLeasedKeyQueues reads each queue at one point in time. A local read would miss a delivery that changes from pending to
+// waiting between the two pipelines, and a later delivery would run ahead of it. The snapshot includes the claim's own lease,
+// because a majority has acknowledged that write.
 func (q directQueries) readLeasedKeyQueues(ctx context.Context, _ *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
 	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	commands := keyQueueCommands(names)
@@ -31,7 +38,7 @@ func (q directQueries) readLeasedKeyQueues(ctx context.Context, _ *poller, keyed
 		}
 		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", unkeyed)}), &keyQueueSnapshot{}
 	}
-	return snapshots, q.runKeyQueueCommands(ctx, commands, snapshots)
+	return snapshots, q.runKeyQueueCommands(ctx, q.deliveriesWithSnapshotRead, commands, snapshots)
 }
 
 // keyQueueCommands returns the pipelines that read the named queues, grouped by command. A queue's waiting and active
@@ -42,9 +49,11 @@ func keyQueueCommands(names []string) [][]bson.A {
 	})
 }
 
-func (q directQueries) runKeyQueueCommands(ctx context.Context, commands [][]bson.A, snapshots map[string]*keyQueueSnapshot) error {
+func (q directQueries) runKeyQueueCommands(
+	ctx context.Context, from *mongo.Collection, commands [][]bson.A, snapshots map[string]*keyQueueSnapshot,
+) error {
 	for _, pipelines := range commands {
-		docs, err := q.aggregateDeliveries(ctx, pipelines...)
+		docs, err := q.aggregate(ctx, from, pipelines...)
 		if err != nil {
 			return err
 		}
@@ -71,7 +80,7 @@ func firstWaitingDeliveryPipeline(nameCondition bson.D) bson.A {
 }
 
 func (q directQueries) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {
-	docs, err := q.aggregateDeliveries(ctx, bson.A{
+	docs, err := q.aggregate(ctx, q.deliveries, bson.A{
 		kv("$match", kv("key", inOperatorCondition(keys))),
 		kv("$sort", kv("key", -1, "sequence", -1)),
 		kv("$group", kv("_id", "$key", "n", kv("$first", "$sequence"))),
@@ -81,7 +90,7 @@ func (q directQueries) readMaxSequenceByKey(ctx context.Context, keys []string) 
 
 func (q directQueries) readEarliestDue(ctx context.Context, _ *poller, handlers []string, until time.Time) (all []bson.Raw, err error) {
 	for chunk := range slices.Chunk(handlers, 500) { // a pipeline has at most 1,000 stages
-		docs, err := q.aggregateDeliveries(ctx, mapSlice(chunk, func(h string) bson.A {
+		docs, err := q.aggregate(ctx, q.deliveries, mapSlice(chunk, func(h string) bson.A {
 			return bson.A{
 				kv("$match", kv("handler", h, "due_at", kv("$lte", until))), kv("$sort", kv("due_at", 1)), kv("$limit", 1),
 				kv("$project", kv("_id", 0, "handler", 1, "due_at", 1)),
@@ -96,7 +105,7 @@ func (q directQueries) readEarliestDue(ctx context.Context, _ *poller, handlers 
 }
 
 func (q directQueries) readWaitingKeyQueues(ctx context.Context, _ *poller, after string) (names []string, more bool, err error) {
-	docs, err := q.aggregateDeliveries(ctx, append(firstWaitingDeliveryPipeline(kv("$gt", after)), kv("$limit", stallRepairPageSize)))
+	docs, err := q.aggregate(ctx, q.deliveries, append(firstWaitingDeliveryPipeline(kv("$gt", after)), kv("$limit", stallRepairPageSize)))
 	return stringFieldValues(docs, "_id"), len(docs) == stallRepairPageSize, err
 }
 

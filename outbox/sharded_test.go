@@ -81,6 +81,8 @@ var notOnShardedCluster = []string{
 	"TestAppendOf20000EventsSendsFewCommands",
 	"TestBusProcessesThatAreKilled",
 	"TestCallsLargerThan16MiB",
+	"TestClaimSeesAPredecessorThatReturnsToWaitingDuringItsRead",
+	"TestClaimWorksOnAStandaloneServer",
 	"TestClientTimeoutAppliesToAFrozenServer",
 	"TestNoAbortAfterCommitOnMongos/the_commit_is_rejected",
 	"TestRejectedCommit",

@@ -57,7 +57,7 @@ func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, er
 		{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", statusWaitingForPredecessor))},
 		countFinishedStages(statusDead, kv("$exists", true)),
 	}
-	docs, err := s.aggregateDeliveries(withoutSession(ctx), append(backlog, extraCounts...)...)
+	docs, err := s.aggregate(withoutSession(ctx), s.deliveries, append(backlog, extraCounts...)...)
 	counts := map[string]*int64{statusWaitingForPredecessor: &out.Waiting, statusPending: &out.Pending, statusProcessing: &out.Processing, statusCompleted: &out.Completed, statusDead: &out.Dead}
 	for _, doc := range docs {
 		status := rawbson.String(doc.Lookup("_id"))

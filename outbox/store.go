@@ -169,15 +169,16 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	return docs, err
 }
 
-// aggregateDeliveries runs pipelines on the deliveries collection in one command and concatenates their results.
-func (s *Store) aggregateDeliveries(ctx context.Context, pipelines ...bson.A) (docs []bson.Raw, err error) {
+// aggregate runs pipelines on coll in one command and concatenates their results. Unless coll has the read concern
+// snapshot, each pipeline can see the collection at a different time.
+func (s *Store) aggregate(ctx context.Context, coll *mongo.Collection, pipelines ...bson.A) (docs []bson.Raw, err error) {
 	combined := slices.Clone(pipelines[0])
 	for _, p := range pipelines[1:] {
-		combined = append(combined, kv("$unionWith", kv("coll", s.deliveries.Name(), "pipeline", p)))
+		combined = append(combined, kv("$unionWith", kv("coll", coll.Name(), "pipeline", p)))
 	}
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	cur, err := s.deliveries.Aggregate(ctx, combined, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
+	cur, err := coll.Aggregate(ctx, combined, options.Aggregate().SetBatchSize(rawbson.MaxBatchSize))
 	if err == nil {
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}

@@ -6,7 +6,10 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/sharding"
 )
 
@@ -48,10 +51,15 @@ type chosenTopology struct {
 }
 
 // chooseTopology selects the routing and the queries. Only its first call has an effect, because a router stays a router.
-func (s *Store) chooseTopology(isRouter bool) {
-	chosen := &chosenTopology{sharding.For(isRouter), directQueries{s}}
-	if isRouter {
-		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(isRouter)}
+func (s *Store) chooseTopology(server mongox.ServerInfo) {
+	chosen := &chosenTopology{routing: sharding.For(server.Router)}
+	switch {
+	case server.Router:
+		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(server.Router)}
+	case server.Standalone:
+		chosen.queries = directQueries{s, s.deliveries}
+	default:
+		chosen.queries = directQueries{s, s.deliveries.Clone(options.Collection().SetReadConcern(readconcern.Snapshot()))}
 	}
 	s.topology.CompareAndSwap(nil, chosen)
 }
@@ -79,7 +87,7 @@ func (s *Store) queries() topologyQueries {
 	if chosen := s.topology.Load(); chosen != nil {
 		return chosen.queries
 	}
-	return directQueries{s}
+	return directQueries{s, s.deliveries}
 }
 
 // keepsWriteOrder reports whether Append sends n independent write statements as an ordered bulk write. A router runs an

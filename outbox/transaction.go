@@ -318,7 +318,7 @@ func (s *Store) readServerInfo(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.chooseTopology(server.Router); server.Standalone || !server.SupportsSessions {
+	if s.chooseTopology(server); server.Standalone || !server.SupportsSessions {
 		return ErrNoTransactions
 	}
 	s.serverInfo.Store(&server)
