@@ -314,8 +314,8 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 }
 
 // requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
-// complete. The list includes deliveries that were completed earlier, so that their handler's writes do not
-// commit twice.
+// complete. The list includes deliveries that were completed earlier, even if they have been purged since, so
+// that their handler's writes do not commit twice.
 func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequest) error {
 	refs := finishRefs(requests)
 	inside, err := s.rereadDeliveries(ctx, refs, nil)
@@ -328,7 +328,10 @@ func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequ
 	}
 	var lost []string
 	for _, f := range requests {
-		if own := inside[f.delivery.ID]; own.leaseToken != f.delivery.Token || own.status != statusCompleted || committed[f.delivery.ID].status == statusCompleted {
+		has := func(d storedDelivery, status string) bool {
+			return d.leaseToken == f.delivery.Token && d.status == status
+		}
+		if !has(inside[f.delivery.ID], statusCompleted) || !has(committed[f.delivery.ID], statusProcessing) {
 			lost = append(lost, f.delivery.ID)
 		}
 	}

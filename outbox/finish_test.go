@@ -414,3 +414,18 @@ func docString(docs []bson.Raw, id string) string {
 	}
 	return ""
 }
+
+// The transaction still sees the completed delivery under its token, but a read outside it finds nothing.
+func TestSecondCompletionInATransactionFailsAfterAPurge(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	b.append(t, msg("e", "k"))
+	d := b.claimOne(t)
+	b.complete(t, d)
+	ctx, _ := b.begin(t)
+	require.NoError(t, b.deliveries.FindOne(ctx, kv()).Err()) // opens the snapshot
+	purged, err := b.store.Purge(t.Context(), outbox.PurgeOptions{CompletedBefore: b.clock.Now().Add(time.Hour)})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, purged)
+	require.ErrorIs(t, b.store.Complete(ctx, d), mongostore.ErrLeaseLost)
+}
