@@ -2,13 +2,16 @@ package outbox
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 // directQueries implements topologyQueries for a replica set. There, a read sees all of a transaction's writes or none,
@@ -26,19 +29,41 @@ func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapsh
 	return q.runKeyQueueCommands(ctx, q.deliveries, keyQueueCommands(names), snapshots)
 }
 
-// readLeasedKeyQueues reads each queue at one point in time. A local read would miss a delivery that changes from pending to
-// waiting between the two pipelines, and a later delivery would run ahead of it. The snapshot includes the claim's own lease,
-// because a majority has acknowledged that write.
-func (q directQueries) readLeasedKeyQueues(ctx context.Context, _ *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
+// readLeasedKeyQueues halves its read whenever the server cannot provide the snapshot. If minSnapshotHistoryWindowInSeconds
+// is 0, a snapshot can last only milliseconds, so a long read would fail each time.
+func (q directQueries) readLeasedKeyQueues(
+	ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D,
+) (map[string]*keyQueueSnapshot, error) {
+	ctx, cancel := q.withOpTimeout(ctx)
+	defer cancel()
+	snapshots, err := q.readKeyQueuesAtOneTime(ctx, keyed, unkeyed)
+	if !mongox.HasCode(err, mongox.CodeSnapshotTooOld, mongox.CodeSnapshotUnavailable) || !wait.For(ctx, conflictBackoff(0)) {
+		return snapshots, err
+	}
+	half := len(keyed) / 2
+	if snapshots, err = q.readLeasedKeyQueues(ctx, p, keyed[:half], unkeyed); err != nil {
+		return nil, err
+	}
+	rest, err := q.readLeasedKeyQueues(ctx, p, keyed[half:], nil)
+	maps.Copy(snapshots, rest)
+	return snapshots, err
+}
+
+// readKeyQueuesAtOneTime uses the read concern snapshot for queues. A local read would miss a delivery that changes from pending
+// to waiting between the two pipelines, and a later delivery would run ahead of it. The snapshot has only majority-committed
+// writes. If it lacks one of the claim's own leases, as it can after a failed write or an election, the claim does not use that lease.
+func (q directQueries) readKeyQueuesAtOneTime(
+	ctx context.Context, keyed []storedDelivery, unkeyed bson.D,
+) (map[string]*keyQueueSnapshot, error) {
 	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
-	commands := keyQueueCommands(names)
+	from, commands := q.deliveriesWithSnapshotRead, keyQueueCommands(names)
 	if unkeyed != nil {
 		if len(commands) == 0 {
-			commands = [][]bson.A{nil}
+			from, commands = q.deliveries, [][]bson.A{nil}
 		}
 		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", unkeyed)}), &keyQueueSnapshot{}
 	}
-	return snapshots, q.runKeyQueueCommands(ctx, q.deliveriesWithSnapshotRead, commands, snapshots)
+	return snapshots, q.runKeyQueueCommands(ctx, from, commands, snapshots)
 }
 
 // keyQueueCommands returns the pipelines that read the named queues, grouped by command. A queue's waiting and active

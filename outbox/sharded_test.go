@@ -110,6 +110,8 @@ var notOnShardedCluster = []string{
 	"TestContextEndsDuringCommit/connection_closed#01",
 	"TestContextEndsDuringCommit/request_dropped",
 	"TestContextEndsDuringCommit/request_dropped#01",
+	// Behind a router, a claim makes no snapshot read.
+	"TestClaimShortensAReadWhoseSnapshotIsGone",
 	// Behind a router, only the cursor for notifications shows the size of the pool.
 	"TestTransactionsQueueBeforeTheyBegin",
 	// These store values that a shard key cannot have.

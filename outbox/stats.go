@@ -26,7 +26,8 @@ type Stats struct {
 }
 
 // Stats counts the deliveries by status. It reads the same documents as Backlog, and one index key for each completed
-// delivery. For a periodic check, use Backlog.
+// delivery. For a periodic check, use Backlog. The counts are not from one instant, so a delivery whose status changes
+// meanwhile can be counted twice or not at all.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
 	// Unlike $exists, a range is answered from the index alone. The second count covers damaged times.
 	isTime := kv("$gte", time.Time{})

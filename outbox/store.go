@@ -92,9 +92,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		// Local reads are enough: the data that they return is durable once a later majority write to the same shard
-		// succeeds, such as a lease. An event on another shard is durable before its delivery is visible. Only the conclusion
-		// that an event is missing needs a stronger read.
+		// Most reads can be local: the data that they return is durable once a later majority write to the same shard
+		// succeeds, such as a lease. An event on another shard is durable before its delivery is visible.
 		SetReadConcern(readconcern.Local()).
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(codec.WithoutInsertedIDs(bson.NewRegistry())))

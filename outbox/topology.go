@@ -50,12 +50,12 @@ type chosenTopology struct {
 	queries topologyQueries
 }
 
-// chooseTopology selects the routing and the queries. Only its first call has an effect, because a router stays a router.
+// chooseTopology selects the routing and the queries. Only its first call has an effect: a new topology needs a new Store.
 func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen := &chosenTopology{routing: sharding.For(server.Router)}
 	switch {
 	case server.Router:
-		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(server.Router)}
+		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(true)}
 	case server.Standalone:
 		chosen.queries = directQueries{s, s.deliveries}
 	default:

@@ -23,6 +23,8 @@ const (
 	CodeIndexOptionsConflict  = 85    // an index with the same name or keys has different options
 	CodeIndexKeySpecsConflict = 86    // an index with the same name has different keys
 	CodeWriteConflict         = 112   // a transaction tried to write a document that another has changed or locked
+	CodeSnapshotTooOld        = 239   // the server has discarded the snapshot of a read
+	CodeSnapshotUnavailable   = 246   // the server has no snapshot for a read yet, as after an index build
 	CodeNoSuchTransaction     = 251   // the server has aborted the transaction
 	CodeMechanismUnavailable  = 334   // the authentication mechanism is not supported
 	CodeAtlasError            = 8000  // any Atlas-specific error: authentication, privileges, quota

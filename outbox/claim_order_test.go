@@ -3,11 +3,13 @@ package outbox_test
 import (
 	"bytes"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -46,6 +48,48 @@ func TestClaimSeesAPredecessorThatReturnsToWaitingDuringItsRead(t *testing.T) {
 	require.Empty(t, laterClaim(), "e-2 has overtaken e-1")
 	require.Empty(t, earlyClaim())
 	for _, id := range []string{"h:e-1", "h:e-2"} {
+		d := b.claimOne(t)
+		require.Equal(t, id, d.ID)
+		b.complete(t, d)
+	}
+}
+
+// With minSnapshotHistoryWindowInSeconds set to 0, the server can discard a snapshot while a claim reads it. Here that happens to
+// every read of more than one queue, and to the first read of one.
+func TestClaimShortensAReadWhoseSnapshotIsGone(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	b.append(t, msg("a", "k-a"), msg("b", "k-b"), msg("c", "k-c"), msg("d", ""), msg("e", "k-a"))
+	s, proxy := b.proxiedStoreNoRetries(t)
+	s.SetOpTimeout(mongotest.Timeout)
+	var shortReads atomic.Int64
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if level, _ := m.Request.Lookup("readConcern", "level").StringValueOK(); level != "snapshot" {
+			return mongotest.Pass
+		}
+		if isLong := !m.Request.Lookup("pipeline", "0", "$match", "waiting_lane", "$in", "1").IsZero(); isLong || shortReads.Add(1) == 1 {
+			return mongotest.Reject(mongox.CodeSnapshotTooOld)
+		}
+		return mongotest.Pass
+	})
+	claimed, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
+	require.NoError(t, err)
+	require.Equal(t, []string{"h:a", "h:b", "h:c", "h:d"}, idsOf(claimed))
+	require.EqualValues(t, 4, shortReads.Load())
+}
+
+// Behind a router, a claim could miss a requeued delivery that went back to waiting during its reads.
+func TestClaimLeavesABlockedRequeuedDeliveryPending(t *testing.T) {
+	t.Parallel()
+	b := newBundle(t)
+	b.append(t, msgs("e", "k", 2)...)
+	first, second := b.bury(t, 1)[0], b.bury(t, 1)[0]
+	b.requeue(t, second)
+	finishClaim := b.startLateClaim(t)
+	b.requeue(t, first)
+	finishClaim()
+	require.Equal(t, "pending", b.status(t, second))
+	for _, id := range []string{first, second} {
 		d := b.claimOne(t)
 		require.Equal(t, id, d.ID)
 		b.complete(t, d)
