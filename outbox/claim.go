@@ -392,9 +392,9 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 			change = append(change, kv("$unset", kv("token", ""))...)
 		}
 		restores = append(restores, c.updateOne(h.ref, leasedWithToken(h.leaseToken), append(change, kv("$set", restore)...)))
-		// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes. Claims skip a blocked requeued
-		// delivery anyway. It stays pending, because behind a router a claim could miss it while its status changes.
-		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending && h.requeueCount == 0 {
+		// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes. A requeued delivery stays pending,
+		// because behind a router a claim could miss it while its status changes. filterClaimableDeliveries skips it instead.
+		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending && h.requeueCount <= 0 {
 			waits = append(waits, c.pendingToWaitingUpdate(h.ref, now))
 			keyQueues = append(keyQueues, h.keyQueueName)
 		}

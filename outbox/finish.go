@@ -314,8 +314,8 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 }
 
 // requireCompletedInTxn returns a *LeaseLostError listing the deliveries that the transaction in ctx did not
-// complete. The list includes deliveries that were completed earlier, even if they have been purged since, so
-// that their handler's writes do not commit twice.
+// complete. The list includes deliveries that were completed before the transaction, even if they have been
+// purged since, so that their handler's writes do not commit twice.
 func (s *Store) requireCompletedInTxn(ctx context.Context, requests []finishRequest) error {
 	refs := finishRefs(requests)
 	inside, err := s.rereadDeliveries(ctx, refs, nil)

@@ -24,7 +24,7 @@ import (
 //     increase in commit order.
 //   - Only the first unfinished delivery of a queue can be claimed. It is pending and has the fields
 //     active_lane and due_at, which claims query. The later deliveries are waiting and have the field
-//     waiting_lane.
+//     waiting_lane. A later one can also be pending, for example after a requeue.
 //   - The command that finishes a delivery also changes the next one from waiting to pending.
 //   - A claim reads the queue after leasing a delivery. It releases the delivery if an earlier one is
 //     unfinished or another one has an unexpired lease. A delivery that becomes pending too early is

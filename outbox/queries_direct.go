@@ -30,7 +30,7 @@ func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapsh
 }
 
 // readLeasedKeyQueues halves its read whenever the server cannot provide the snapshot. If minSnapshotHistoryWindowInSeconds
-// is 0, a snapshot can last only milliseconds, so a long read would fail each time.
+// is 0, a snapshot can last only milliseconds, so a long read would fail each time. It retries a single queue until the timeout.
 func (q directQueries) readLeasedKeyQueues(
 	ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D,
 ) (map[string]*keyQueueSnapshot, error) {
@@ -49,9 +49,11 @@ func (q directQueries) readLeasedKeyQueues(
 	return snapshots, err
 }
 
-// readKeyQueuesAtOneTime uses the read concern snapshot for queues. A local read would miss a delivery that changes from pending
-// to waiting between the two pipelines, and a later delivery would run ahead of it. The snapshot has only majority-committed
-// writes. If it lacks one of the claim's own leases, as it can after a failed write or an election, the claim does not use that lease.
+// readKeyQueuesAtOneTime reads a queue's waiting and active deliveries with the read concern snapshot. A local read would miss
+// a delivery that changes from pending to waiting in between, and a later delivery would run ahead of it.
+//
+// The server's snapshot has only majority-committed writes. If it lacks one of the claim's own leases, as it can after a failed
+// write or an election, the claim does not use that lease.
 func (q directQueries) readKeyQueuesAtOneTime(
 	ctx context.Context, keyed []storedDelivery, unkeyed bson.D,
 ) (map[string]*keyQueueSnapshot, error) {

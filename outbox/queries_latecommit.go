@@ -139,8 +139,8 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 
 // isPreviousUnfinished reports whether the delivery just before d in its queue is unfinished. Only a key's counter serializes its
 // publishers, and the counter may be on another shard, so d can become visible before its predecessor. The read therefore waits for
-// any late commit between the two. The claim of that predecessor has made the same check. An earlier delivery that was requeued
-// since, or that precedes one that was dead-lettered without a claim, is found by fillLeasedKeyQueues.
+// any late commit between the two. If the predecessor was claimed, its claim has made the same check. An even earlier delivery is
+// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues looks for that delivery.
 func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d storedDelivery) (bool, error) {
 	if d.sequence <= 1 {
 		return false, nil

@@ -50,7 +50,8 @@ type chosenTopology struct {
 	queries topologyQueries
 }
 
-// chooseTopology selects the routing and the queries. Only its first call has an effect: a new topology needs a new Store.
+// chooseTopology selects the routing and the queries. Only its first call has an effect, because a server
+// changes its kind only in a conversion, after which the processes restart.
 func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen := &chosenTopology{routing: sharding.For(server.Router)}
 	switch {
