@@ -50,7 +50,8 @@ type Quota struct {
 	// `mongostore limits repair` adds that work to the count.
 	Concurrency int
 	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin
-	// at once. An attempt can exceed it only if it is repeated after a crash or a lost lease. Set both Rate and Per, or neither.
+	// at once. Each counts as its Ticket.Cost. An attempt that is repeated after a crash or a lost lease does not count again, and can exceed
+	// Rate. Set both Rate and Per, or neither.
 	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32. A change of the quota forgets no
 	// start that it has counted, even if it sets no Rate for a while. If Per changes, earlier starts can count longer, for one Per.
 	Rate int
@@ -65,9 +66,15 @@ type Ticket struct {
 	// Priority is from -100 to 100. A higher priority always goes first, so a lower one can starve. It orders only the
 	// tickets that compete for a quota: between keys, it has no effect unless Limit.Total is set.
 	Priority int
+	// Cost is how much of a Quota.Rate the run or each attempt uses, such as a number of tokens. It is from 0 to 1,000,000,000, and zero
+	// means 1. A ticket gets a slot while any of Rate is left, so no cost is too large, and a period can exceed Rate by less than one ticket's
+	// cost. Nothing is refunded. Concurrency and the order of tickets ignore costs.
+	//
+	// If a deploy raises the cost of a step that is waiting, the step pays the earlier cost and then waits again with the new one.
+	Cost int
 }
 
-const maxPriority = 100
+const maxPriority, maxCost = 100, 1_000_000_000
 
 // validateAndCopyLimits validates Options.Limits, and returns a copy.
 func validateAndCopyLimits(byName map[string]Limit) (declared map[string]limits.Quotas, _ error) {
@@ -102,6 +109,9 @@ func (e *Engine) validateTicket(field string, t Ticket) error {
 	}
 	if t.Priority < -maxPriority || t.Priority > maxPriority {
 		return invalid(field+".Priority", fmt.Sprintf("must be from %d to %d, got %d", -maxPriority, maxPriority, t.Priority))
+	}
+	if t.Cost < 0 || t.Cost > maxCost {
+		return invalid(field+".Cost", fmt.Sprintf("must be from 0 to %d, got %d", maxCost, t.Cost))
 	}
 	return nil
 }
@@ -146,7 +156,7 @@ type LimitStats struct {
 	Limit Limit
 	// Holders is the number of slots in use. A limit without any Concurrency stops counting a run or step once it has begun.
 	Holders int
-	// Starts is the number of runs and attempts that count against Limit.Total.Rate now.
+	// Starts is the number of runs and attempts that count against Limit.Total.Rate now. Each counts as its Ticket.Cost.
 	Starts int
 	// Waiting is the number of runs and steps that wait for a slot. Counting stops at about 10,000 runs, and leaves out paused and
 	// dead-lettered runs. WaitingSince is when the oldest of the counted runs and steps began to wait, or zero.

@@ -15,7 +15,7 @@ import (
 type ticket = runformat.IssuedTicket
 
 func newTicket(t runformat.Ticket, call string, now time.Time) ticket {
-	return ticket{ID: limits.NewTicketID(now), Call: call, Ticket: t, State: runformat.TicketWaiting}
+	return ticket{ID: limits.WithCost(limits.NewTicketID(now), t.Cost), Call: call, Ticket: t, State: runformat.TicketWaiting}
 }
 
 func isStepTicket(t ticket) bool { return t.Call != "" }

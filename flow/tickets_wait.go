@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/limits"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -162,9 +163,10 @@ func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
 	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
 }
 
-// ticketMatchesStep reports whether t has the step's limit and key. The priority is ignored, so t keeps its place if that alone changes.
+// ticketMatchesStep reports whether t has the step's limit and key, and pays at least its cost. The priority is ignored, so t keeps its
+// place if that alone changes.
 func ticketMatchesStep(t ticket, s *step) bool {
-	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key
+	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key && limits.CostOf(t.ID) >= s.Ticket.Cost
 }
 
 // release gives up t, unless t is zero. The syncer commits that at once, so that freeing the slot need not wait for a slow branch.

@@ -9,7 +9,8 @@
 //   - A waiter is an index entry for the waiting tickets of one run that have the same limit, key and priority. A run's oldest
 //     waiter is in the index OldestTickets, and any further ones are in OtherTickets.
 //   - A holder is the limit's entry for a ticket that has a slot.
-//   - To admit a ticket is to record in its run that it has a slot. The work can then begin, which a rate counts as a start.
+//   - To admit a ticket is to record in its run that it has a slot. The work can then begin, which a rate counts as one start for
+//     each unit of the ticket's cost.
 //   - A pass drops the holders whose tickets are gone, chooses waiting tickets for the free slots, commits the limit, and only then
 //     admits those tickets. Begin reading at admissionPass.run.
 //   - A nudge is a request for a pass.

@@ -151,7 +151,7 @@ func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error 
 	var keys []string
 	for _, h := range begun {
 		if l.LongestPer.Total > 0 {
-			l.Starts = l.Starts.add(p.now, cmp.Or(l.totalQuota().Per, l.LongestPer.Total))
+			l.Starts = l.Starts.add(CostOf(h.Ticket), p.now, cmp.Or(l.totalQuota().Per, l.LongestPer.Total))
 		}
 		if h.IsKeyRated {
 			keys = append(keys, h.Key)
@@ -161,8 +161,10 @@ func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error 
 	for key, s := range recorded {
 		l.KeyStarts = setInMap(l.KeyStarts, key, s)
 	}
-	for _, key := range keys {
-		l.KeyStarts = setInMap(l.KeyStarts, key, l.KeyStarts[key].add(p.now, cmp.Or(l.quotaOfKey(key).Per, l.LongestPer.PerKey)))
+	for _, h := range begun {
+		if per := cmp.Or(l.quotaOfKey(h.Key).Per, l.LongestPer.PerKey); h.IsKeyRated {
+			l.KeyStarts = setInMap(l.KeyStarts, h.Key, l.KeyStarts[h.Key].add(CostOf(h.Ticket), p.now, per))
+		}
 	}
 	return err
 }

@@ -25,9 +25,9 @@ func expiryOfStart(millis int64, per time.Duration) time.Time {
 	return time.UnixMilli(endOfBucket(millis, per)).Add(per)
 }
 
-// add returns s with one more start at now. per is the period of the rate.
-func (s startCountsByTime) add(now time.Time, per time.Duration) startCountsByTime {
-	return s.appendOrMerge([2]int64{roundUpToMillis(now), 1}, per)
+// add returns s with n more starts at now. per is the period of the rate.
+func (s startCountsByTime) add(n int, now time.Time, per time.Duration) startCountsByTime {
+	return s.appendOrMerge([2]int64{roundUpToMillis(now), int64(n)}, per)
 }
 
 // appendOrMerge merges entry into the last one unless it is in a later bucket. The result has the later time, so no start expires early.

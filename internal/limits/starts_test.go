@@ -21,7 +21,7 @@ func TestStartsAreRoundedUp(t *testing.T) {
 		{time.Hour, time.Minute, 112500 * time.Millisecond},
 		{time.Nanosecond, time.Microsecond, time.Millisecond},
 	} {
-		s := startCountsByTime(nil).add(epoch.Add(c.at), c.per)
+		s := startCountsByTime(nil).add(1, epoch.Add(c.at), c.per)
 		require.Equal(t, epoch.Add(c.want+c.per), expiryOfStart(s.latestTime(), c.per).UTC(), "%+v", c)
 	}
 }
@@ -29,7 +29,7 @@ func TestStartsAreRoundedUp(t *testing.T) {
 func TestStartsShareAnEntryAlsoIfTheClockGoesBack(t *testing.T) {
 	var s startCountsByTime
 	for _, millis := range []time.Duration{1, 1000, -3000, 1001} {
-		s = s.add(epoch.Add(millis*time.Millisecond), 32*time.Second)
+		s = s.add(1, epoch.Add(millis*time.Millisecond), 32*time.Second)
 	}
 	require.Equal(t, startCountsByTime{{epoch.UnixMilli() + 1000, 3}, {epoch.UnixMilli() + 1001, 1}}, s)
 	require.Equal(t, 4, s.count())
@@ -37,7 +37,7 @@ func TestStartsShareAnEntryAlsoIfTheClockGoesBack(t *testing.T) {
 
 func TestStartCountsUntilItsFirstExpiry(t *testing.T) {
 	for _, per := range []time.Duration{time.Microsecond, 1500 * time.Microsecond, time.Second, time.Hour} {
-		q, s := Quota{Rate: 1, Per: per}, startCountsByTime(nil).add(epoch.Add(time.Microsecond), per)
+		q, s := Quota{Rate: 1, Per: per}, startCountsByTime(nil).add(1, epoch.Add(time.Microsecond), per)
 		expiry := s.firstExpiry(per)
 		require.Equal(t, s, s.countedBy(expiry.Add(-time.Millisecond), q), per)
 		require.Empty(t, s.countedBy(expiry, q), per)
@@ -51,7 +51,7 @@ func TestShortenedPeriodLowersStartsThatWereRoundedUpTooFar(t *testing.T) {
 	require.Equal(t, startCountsByTime{{now.UnixMilli(), 1}}, lowered)
 	require.Equal(t, now.Add(q.Per), lowered.firstExpiry(q.Per))
 
-	byFasterClock := startCountsByTime(nil).add(now.Add(maxClockSkew), q.Per)
+	byFasterClock := startCountsByTime(nil).add(1, now.Add(maxClockSkew), q.Per)
 	require.Equal(t, byFasterClock, byFasterClock.countedBy(now, q))
 }
 
@@ -64,7 +64,7 @@ func TestChangesOfTheQuotaForgetNoStart(t *testing.T) {
 		if random.IntN(300) == 0 {
 			q = quotas[random.IntN(len(quotas))]
 		}
-		s, begun = s.compacted(now, q, time.Hour).add(now, cmp.Or(q.Per, time.Hour)), append(begun, now)
+		s, begun = s.compacted(now, q, time.Hour).add(1, now, cmp.Or(q.Per, time.Hour)), append(begun, now)
 		expired, _ := slices.BinarySearchFunc(begun, now.Add(1-q.Per), time.Time.Compare)
 		require.GreaterOrEqual(t, s.countedBy(now, q).count(), len(begun)-expired)
 		require.LessOrEqual(t, len(s), 2*(startBucketsPerPeriod+2))
@@ -82,7 +82,7 @@ func TestNoPeriodHasMoreStartsThanTheRate(t *testing.T) {
 			for now := epoch; now.Before(epoch.Add(periods * per)); now = now.Add(time.Duration(random.Int64N(step))) {
 				s = s.countedBy(now, q)
 				for range min(q.freeSlots(quotaUsage{recentStarts: s.count()}), 1+random.IntN(3)) {
-					s, begun = s.add(now, per), append(begun, now)
+					s, begun = s.add(1, now, per), append(begun, now)
 				}
 				if per >= time.Second && len(s) > startBucketsPerPeriod+2 {
 					require.FailNow(t, "too many entries", "%d for %+v", len(s), q)

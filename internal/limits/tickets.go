@@ -28,6 +28,26 @@ func NewTicketID(now time.Time) string {
 	return fmt.Sprintf("%0*x%010x%08x", ticketIDTimeDigits, max(now.UnixMilli(), 0), ticketIDCounter.Add(1)%(1<<40), rand.Uint32())
 }
 
+const costSeparator = "x"
+
+// WithCost appends a cost above 1 to a ticket ID. Index entries and holders then carry the cost, even if an earlier release rewrites them.
+func WithCost(id string, cost int) string {
+	if cost <= 1 {
+		return id
+	}
+	return id + costSeparator + strconv.Itoa(cost)
+}
+
+// CostOf returns how many starts the ticket with this ID counts as.
+func CostOf(id string) int {
+	_, text, _ := strings.Cut(id, costSeparator)
+	if text == "" {
+		return 1
+	}
+	cost, _ := strconv.Atoi(text)
+	return max(cost, 1)
+}
+
 // IssuedAt returns the time at which a ticket ID was created, or zero if the ID is malformed.
 func IssuedAt(id string) time.Time {
 	millis, err := strconv.ParseInt(id[:min(len(id), ticketIDTimeDigits)], 16, 64)
@@ -44,6 +64,7 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	var oldestFirst []runformat.Ticket
 	for _, t := range slices.SortedFunc(slices.Values(tickets), compareOldestFirst) {
 		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // BSON forbids NUL in a key
+		t.Cost = 0 // tickets that differ only in cost share an index entry
 		if !t.IsWaiting() {
 			held = append(held, t.Limit)
 		} else if waiting[t.Ticket] = append(waiting[t.Ticket], t.ID); len(waiting[t.Ticket]) == 1 {

@@ -47,10 +47,11 @@ func (u *limitUsage) addHolder(h holder) {
 	if !h.IsRated {
 		return
 	}
-	u.total.recentStarts++
+	cost := CostOf(h.Ticket)
+	u.total.recentStarts += cost
 	hasRate := u.limit.quotaOfKey(h.Key).Rate > 0
 	if hasRate {
-		u.addToKey(h.Key, quotaUsage{recentStarts: 1})
+		u.addToKey(h.Key, quotaUsage{recentStarts: cost})
 	}
 	if hasRate || h.IsKeyRated {
 		u.reserveSpaceForStarts(h.Key)

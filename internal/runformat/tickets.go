@@ -12,6 +12,7 @@ type Ticket struct {
 	Limit    string `json:"limit"`
 	Key      string `json:"key,omitempty"`
 	Priority int    `json:"priority,omitempty"`
+	Cost     int    `json:"cost,omitempty"` // an issued ticket's ID has it too
 }
 
 // CallName returns the name of the pending call of a run that waits with this ticket.

@@ -21,8 +21,9 @@ var invalidLimitTexts = []string{"a\x00b", "\xff", strings.Repeat("x", 257), str
 // invalidTicketsByField is for an engine whose only limit is "l".
 func invalidTicketsByField() map[string][]flow.Ticket {
 	all := map[string][]flow.Ticket{
-		"Limit":    {{Limit: "undeclared"}, {Limit: "L"}, {Key: "k"}, {Priority: 1}},
+		"Limit":    {{Limit: "undeclared"}, {Limit: "L"}, {Key: "k"}, {Priority: 1}, {Cost: 1}},
 		"Priority": {{Limit: "l", Priority: 101}, {Limit: "l", Priority: -101}, {Limit: "l", Priority: math.MinInt}},
+		"Cost":     {{Limit: "l", Cost: -1}, {Limit: "l", Cost: 1_000_000_001}},
 	}
 	for _, text := range invalidLimitTexts {
 		all["Limit"], all["Key"] = append(all["Limit"], flow.Ticket{Limit: text}), append(all["Key"], flow.Ticket{Limit: "l", Key: text})
