@@ -5,7 +5,9 @@
 // later operation releases it, so that no verdict depends on the machine's speed.
 //
 // TestModelWithLimits adds tickets to the runs and steps. It checks that the overlap and the starts, measured inside them, keep
-// to the quotas, that no function is called without its run's slot, and that no holder remains.
+// to the quotas, that no function is called without its run's slot, and that no holder remains. Half of its scenarios give the
+// tickets random costs, some above the whole rate. No period may then exceed its rate by a whole ticket's cost, and every run must
+// still finish. TestModelWithSplitLimits does the same with split limits. TestModelWithBursts has many more tickets, and no faults.
 //
 // TestTreeModel and TestScheduleModel share those engines, and can also stall them before any write. The first has attached
 // children, Select, Map, streams, delays, timeouts, interruptible steps, reruns, Version and CheckReplay. The second has the

@@ -28,7 +28,7 @@ type journal struct {
 }
 
 func newJournal(clock *mongostoretest.Clock, p program) *journal {
-	slots := slotJournal{ceilings: map[quotaID]int{}, running: map[*attempt]bool{}, starts: map[quotaID][]time.Time{}}
+	slots := slotJournal{ceilings: map[quotaID]int{}, running: map[*attempt]bool{}, starts: map[quotaID][]ratedStart{}}
 	return &journal{clock: clock, program: p, runs: map[string]*runRecord{}, attempts: map[int]*attempt{}, slotJournal: slots}
 }
 

@@ -39,7 +39,7 @@ func TestModelWithLimits(t *testing.T) {
 }
 
 func newScenarioWithLimits(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
-	s := newScenarioOf(t, server, seed, index, themeWithLimits(index))
+	s := newScenarioOf(t, server, seed, index, themeWithLimits(seed, index))
 	s.hasRepeatableSteps = index%3 == 2
 	return s
 }

@@ -136,6 +136,7 @@ func (s *scenario) run() {
 	}
 	s.finishAllRuns()
 	s.checkNoHolderRemains()
+	s.logRateUse()
 	s.checkLedger()
 	s.stopIfViolated()
 }

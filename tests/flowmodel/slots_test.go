@@ -19,7 +19,8 @@ import (
 type slotJournal struct {
 	ceilings map[quotaID]int // replace the declared Concurrency after SetQuota
 	running  map[*attempt]bool
-	starts   map[quotaID][]time.Time
+	starts   map[quotaID][]ratedStart // of the latest period
+	rateUse  rateUse
 }
 
 // slotRecord is the part of a runRecord that concerns the run's own ticket.
@@ -73,13 +74,11 @@ func (j *journal) usersOf(id quotaID) (users []string) {
 
 // checkQuotas is called when work with a ticket begins. j.mu must be held.
 func (j *journal) checkQuotas(t flow.Ticket, countsAsStart bool) {
-	now := j.clock.Now()
 	for _, id := range quotasOf(t) {
 		users := j.usersOf(id)
 		j.reportIf(len(users) > j.ceiling(id), "%s has %d slots, but is used by %q", id, j.ceiling(id), users)
 		if q := j.program.declaredQuota(id); q.Rate > 0 && countsAsStart {
-			j.starts[id] = append(slices.DeleteFunc(j.starts[id], func(at time.Time) bool { return now.Sub(at) >= q.Per }), now)
-			j.reportIf(len(j.starts[id]) > q.Rate, "%s has a rate of %d, but has starts at %v", id, q.Rate, j.starts[id])
+			j.checkRate(id, q, max(t.Cost, 1))
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 func TestModelWithSplitLimits(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	runScenarios(t, 8, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
-		s := newEmptyScenario(t, server, seed, index, themeWithLimits(index))
+		s := newEmptyScenario(t, server, seed, index, themeWithLimits(seed, index))
 		s.program = generateProgram(s.dice, s.theme)
 		rated := s.program.limits[ratedStepLimit]
 		rated.PerKey = flow.Quota{Rate: 1 + s.IntN(2), Per: ratePeriod}

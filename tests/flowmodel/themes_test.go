@@ -19,7 +19,9 @@ type theme struct {
 	stalls, optional, broken    int
 	overtakes                   int // the probability that another engine executes a new run before its stalled engine continues
 	hasLongHistories, hasLimits bool
-	opening                     func(*generator) []*call // replaces the first call of each root workflow
+
+	costs   dice                     // chooses the costs of tickets; if it is zero, they have none
+	opening func(*generator) []*call // replaces the first call of each root workflow
 }
 
 var defaultCallWeights = map[kind]int{kindStep: 4, kindTransaction: 3, kindCharge: 3, kindSleep: 3, kindWait: 3, kindParallel: 2, kindChild: 2}

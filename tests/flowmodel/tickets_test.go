@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -28,8 +29,9 @@ var limitsTheme = theme{
 	operationsDuringStall: map[string]int{"cancel": 5, "terminate": 2, "pause": 2},
 }
 
-// themeWithLimits alternates between limitsTheme and the others, and adds the operations for limits.
-func themeWithLimits(index uint64) theme {
+// themeWithLimits alternates between limitsTheme and the others, and adds the operations for limits. Every second pair of scenarios
+// has costs. The others show an excess of one start, for which a large cost would allow.
+func themeWithLimits(seed, index uint64) theme {
 	th := limitsTheme
 	if index%2 == 1 {
 		th = themes[index/2%uint64(len(themes))]
@@ -37,6 +39,9 @@ func themeWithLimits(index uint64) theme {
 	weights := map[string]int{"set quota": 7, "deploy": 3, "stall and compete": 6, "stall, deploy and cancel": 12}
 	maps.Copy(weights, th.operations)
 	th.operations, th.hasLimits = weights, true
+	if index/2%2 == 1 {
+		th.costs = dice{rand.New(rand.NewPCG(seed, ^index))}
+	}
 	return th
 }
 
@@ -55,9 +60,9 @@ func (g *generator) generateLimits() {
 			switch {
 			case c.kind != kindStep && c.kind != kindTransaction && c.kind != kindCharge:
 			case version == 0 || g.chance(75):
-				c.tickets[version] = pickTicket(g.dice, stepLimit, stepLimit, ratedStepLimit, "")
-			default:
-				c.tickets[version] = c.tickets[version-1]
+				c.tickets[version] = g.withCost(pickTicket(g.dice, stepLimit, stepLimit, ratedStepLimit, ""))
+			default: // the deploy changes at most the cost
+				c.tickets[version] = g.withCost(c.tickets[version-1])
 			}
 		}
 	}
@@ -71,12 +76,20 @@ func pickTicket(d dice, limits ...string) flow.Ticket {
 	return flow.Ticket{}
 }
 
+// withCost gives t a random cost, unless t is zero or the theme has no costs. The last two costs exceed every Rate.
+func (th theme) withCost(t flow.Ticket) flow.Ticket {
+	if th.costs.Rand != nil && t.Limit != "" {
+		t.Cost = pick(th.costs, 0, 0, 1, 1, 2, 2, 3, 4, 1_000_000_000)
+	}
+	return t
+}
+
 // pickRunTicket takes no random number in a scenario without limits.
 func (s *scenario) pickRunTicket() flow.Ticket {
 	if !s.theme.hasLimits {
 		return flow.Ticket{}
 	}
-	return pickTicket(s.dice, runLimit, runLimit, runLimit, ratedRunLimit, "", "")
+	return s.theme.withCost(pickTicket(s.dice, runLimit, runLimit, runLimit, ratedRunLimit, "", ""))
 }
 
 // quotaID names the quota of one key of a limit, or its total.
