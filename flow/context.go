@@ -268,7 +268,8 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 func (c *Context) deliverCheckpointError(cp *checkpoint, step string) error {
 	switch cp.Kind {
 	case runlog.KindError:
-		return &StepError{Step: step, Message: cp.Message, Attempts: cp.Attempts}
+		code, text := decodeFailure(cp.Message)
+		return &StepError{Step: step, Message: text, Attempts: cp.Attempts, code: code}
 	case runlog.KindTimeout:
 		return ErrTimeout
 	case runlog.KindCancelled:

@@ -103,7 +103,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		if terminated = r; runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
-		r.finish(ch, runformat.Failed, toStorableText(cmp.Or(reason, "terminated")))
+		r.finish(ch, runformat.Failed, encodeFailure("", cmp.Or(reason, "terminated")))
 		r.clearSignalStartFlags()
 		r.childCancellation().emitEvent(ch)
 		return e.ackAllEntries(ctx, id, ch) // a run with pending events or dead letters would never be purged

@@ -90,6 +90,7 @@ type Checkpoint struct {
 	// "map <name>" for the start of a Map, "now <name>" or "version". An action has "action <name>" with its input, then "step <name>",
 	// and perhaps "undo <name>". "keep <name>" lists the steps that a Keep has kept, and is named after the last.
 	// Kind is "result", "error", "signal", "timeout", "cancelled", "action" or "keep". Error is the text of the last error, for "error".
+	// It begins with the error's Code, if there is one.
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
 	Attempts int

@@ -28,14 +28,19 @@ var (
 	ErrNoReply = errors.New("flow: no reply")
 )
 
-// StepError reports that a step or a child has failed for good. It holds only the text of the cause, so that it is
-// the same on every replay: errors.Is with the step's own error never matches.
+// StepError reports that a step or a child has failed for good. It holds only the text and the Code of the cause, so that it is
+// the same on every replay. errors.Is matches that Code, but never any other error of the step.
 type StepError struct {
 	// Step is the step's name, or the child's run ID. Message is the text of the last error, cut at 4 KiB.
 	Step, Message string
 	// Attempts is the number of attempts, or 1 for a child. An attempt that a crash interrupted may be missing.
 	Attempts int
+
+	code Code
 }
+
+// Unwrap returns the Code of the cause, or nil.
+func (e *StepError) Unwrap() error { return e.code.orNil() }
 
 // Error returns a message with the step's name and the cause.
 func (e *StepError) Error() string { return fmt.Sprintf("flow: step %q failed: %s", e.Step, e.Message) }
@@ -44,7 +49,12 @@ func (e *StepError) Error() string { return fmt.Sprintf("flow: step %q failed: %
 type WorkflowError struct {
 	// Message is the text of the function's error, or the reason given to Engine.Terminate, cut at 4 KiB.
 	RunID, Workflow, Message string
+
+	code Code
 }
+
+// Unwrap returns the Code of the function's error, or nil.
+func (e *WorkflowError) Unwrap() error { return e.code.orNil() }
 
 // Error returns a message with the run ID, the workflow and the cause.
 func (e *WorkflowError) Error() string {

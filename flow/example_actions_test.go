@@ -83,3 +83,32 @@ func ExampleKeep() {
 	// charge for month 1
 	// cancelled: true
 }
+
+// The declined charge has failed, so the engine does not refund it. The workflow recognizes the failure by its code.
+func ExampleCode() {
+	ctx := context.Background()
+	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
+	defer done()
+
+	const errDeclined = flow.Code("declined")
+	charge := flow.RegisterAction(e, "charge", func(_ context.Context, card string) (string, error) {
+		return "", mongostore.Permanent(fmt.Errorf("card %s: %w", card, errDeclined))
+	}, func(_ context.Context, _, receipt string) error {
+		fmt.Println("refund", receipt)
+		return nil
+	})
+	order := flow.Register(e, "order", func(c *flow.Context, card string) (string, error) {
+		receipt, err := charge.Do(c, "charge", card)
+		if errors.Is(err, errDeclined) {
+			return "invoice sent instead", nil
+		}
+		return receipt, err
+	})
+
+	run, err := order.Start(ctx, "order-1", "4242")
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	fmt.Println(run.Result(ctx))
+	// Output: invoice sent instead <nil>
+}

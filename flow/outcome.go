@@ -16,7 +16,7 @@ import (
 // outcome is how a run's function ended in one activation.
 type outcome struct {
 	returned        bool    // false if the function was stopped; the other fields are then meaningless
-	status, message string  // the run's final status and error text; status is empty for ContinueAsNew
+	status, message string  // the run's final status and stored error text; status is empty for ContinueAsNew
 	value           payload // the result, or the input of the next generation
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
@@ -26,19 +26,21 @@ type outcome struct {
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
+	code, invalidCode := findCode(err)
+	c.blockIfInvalid("the workflow's error", invalidCode)
 	switch _, continues := err.(*continueAsNewError); {
 	case continues:
 	case err == nil:
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = runformat.Cancelled, toStorableText(withoutRepeatedCancel(err.Error()))
+		o.status, o.message = runformat.Cancelled, encodeFailure(code, withoutRepeatedCancel(err.Error()))
 		for _, cause := range rootCauses(err) {
 			if failure, ok := cause.(*StepError); ok {
 				o.maskedFailures = append(o.maskedFailures, failure.Step)
 			}
 		}
 	default:
-		o.status, o.message = runformat.Failed, toStorableText(err.Error())
+		o.status, o.message = runformat.Failed, encodeFailure(code, err.Error())
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
@@ -65,8 +67,11 @@ func (c *Context) resumableCalls(err error) (calls []stepOrChildRef) {
 	return slices.Compact(calls)
 }
 
-// rootCauses returns the errors in err's tree that wrap no other.
+// rootCauses returns the errors in err's tree that wrap no other. A StepError is one of them despite its Code, so that Resume finds it.
 func rootCauses(err error) (all []error) {
+	if _, ok := err.(*StepError); ok {
+		return []error{err}
+	}
 	var wrapped []error
 	if one := errors.Unwrap(err); one != nil {
 		wrapped = []error{one}
@@ -200,7 +205,8 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 		r.markTimedOut()
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
-		o.message = toStorableText("timed out: " + o.message)
+		code, text := decodeFailure(o.message)
+		o.message = encodeFailure(code, "timed out: "+text)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout cancelled nothing; clear it so that Resume can continue the run
 		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled, r.Cancelled = false, false, false, false, cancellation{}
 	}

@@ -13,8 +13,8 @@ import (
 )
 
 // ResolveStep stores the outcome of a pending step, which is then not attempted again. call is a Pending.Name, such as "step refund" or
-// "undo charge". The step returns result, or a *StepError with the text of failure. At least one of the two must be nil. A nil result
-// is the zero value. A result of the wrong type blocks the run; Rewind it to the step, and resolve the step again.
+// "undo charge". The step returns result, or a *StepError with the text and the Code of failure. At least one of the two must be nil.
+// A nil result is the zero value. A result of the wrong type blocks the run; Rewind it to the step, and resolve the step again.
 //
 // An action's undo gets its result, and a failure means that no attempt has had an effect. An undo cannot be resolved with a failure.
 //
@@ -90,7 +90,9 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 	case cp.Role == runformat.UndoRole:
 		return invalid("failure", "must not be given for an undo; undo the action by hand, or terminate the run")
 	default:
-		cp.Kind, cp.Message = runlog.KindError, toStorableText(failure.Error())
+		var code Code
+		code, err = findCode(failure)
+		cp.Kind, cp.Message = runlog.KindError, encodeFailure(code, failure.Error())
 	}
 	return err
 }

@@ -37,7 +37,8 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 	case r.DefinitionID != h.workflow:
 		return out, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, h.workflow))
 	case r.Status == runformat.Failed:
-		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: r.Outcome}
+		code, text := decodeFailure(r.Outcome)
+		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: text, code: code}
 	case r.Status == runformat.Cancelled && r.TimedOut:
 		return out, fmt.Errorf("%w: run %q timed out (%w)", ErrCancelled, r.ID, ErrTimeout)
 	case r.Status == runformat.Cancelled:

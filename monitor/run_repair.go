@@ -59,9 +59,7 @@ func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, e
 		}
 		args.Result = json.RawMessage(result)
 	}
-	if failure := admin.TrimInvisible(r.form.Get("failure")); failure != "" {
-		args.Failure = errors.New(failure)
-	}
+	args.Failure = runquery.NewFailure(admin.TrimInvisible(r.form.Get("failure")), flow.Code(admin.TrimInvisible(r.form.Get("code"))))
 	if err := runquery.ControlOf(m.runs.engine).Repair(r.ctx, args, token); err != nil {
 		return "", explainRepairError(err, "The repair may have been applied. Reload this page to repeat it before you resume the run.")
 	}

@@ -138,7 +138,7 @@ func TestRefusedRewindOffersExceptions(t *testing.T) {
 func TestResolveTakesAResultOrAnError(t *testing.T) {
 	t.Parallel()
 	runs, pages := newRepairMonitor(t)
-	for field, want := range map[string]string{"result": `Result "bank"`, "failure": "resolved failed"} {
+	for field, want := range map[string]string{"result": `Result "bank"`, "failure": "resolved failed", "code": `[flow code "\"bank\""]`} {
 		runs.FillDispute(t, field, "refund")
 		pressButton(t, pages, field, "pause")
 		page, form := previewRepair(t, pages, "resolve step", field, "step refund")

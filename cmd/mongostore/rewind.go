@@ -22,10 +22,11 @@ func rewindCommand(flags *flag.FlagSet) commandFunc {
 
 func resolveCommand(flags *flag.FlagSet) commandFunc {
 	failure := flags.String("error", "", "make the step fail with `TEXT`") // checkEmptyFilters rejects an empty value
+	code := flags.String("code", "", "make the step fail with the flow.Code `CODE`")
 	return func(ctx context.Context, a *app, args []string) (err error) {
 		repair, outcome := runquery.Repair{Run: args[0], Call: args[1], Resolves: true}, "succeeded"
-		if *failure != "" {
-			repair.Failure, outcome = errors.New(*failure), "failed"
+		if repair.Failure = runquery.NewFailure(*failure, flow.Code(*code)); repair.Failure != nil {
+			outcome = "failed"
 		}
 		if len(args) > 2 {
 			if repair.Result, err = parseOptionalJSON(args[2:]); err != nil {

@@ -82,6 +82,21 @@ func TestResolveStoresAnError(t *testing.T) {
 	require.Contains(t, s.describe(t, "retry").Summary.Outcome, "disputed")
 }
 
+func TestResolveStoresACodeThatShowPrints(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	for flags, text := range map[string]string{"-code declined": "declined", "-code declined -error stolen": "stolen: declined"} {
+		s := newQueueWithRuns(t, "retry")
+		s.requireRun(t, "pause -flow retry -yes", exitOK)
+		s.requireShell(t, "resolve retry 'step charge' -yes -code ''", exitUsage, "-code must not be empty")
+		s.requireShell(t, "resolve retry 'step charge' -yes -code "+strings.Repeat("x", 257), exitUsage, "Code", "256 bytes")
+		s.requireShell(t, "resolve retry 'step charge' -yes "+flags, exitOK, "has failed")
+		s.requireRun(t, "resume retry -yes", exitOK)
+		s.drain(t)
+		s.requireShell(t, "show -flow retry", exitOK, `FAILED [flow code "declined"] flow: step`, `[flow code "declined"] `+text)
+	}
+}
+
 func TestRefusedRewindPrintsItsPreview(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

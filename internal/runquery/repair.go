@@ -1,6 +1,11 @@
 package runquery
 
-import "github.com/execstore/mongostore"
+import (
+	"errors"
+	"fmt"
+
+	"github.com/execstore/mongostore"
+)
 
 // Repair holds the arguments of flow.Engine.Rewind, or of flow.Engine.ResolveStep if Resolves is set.
 type Repair struct {
@@ -9,6 +14,19 @@ type Repair struct {
 	Resolves  bool
 	Result    any
 	Failure   error
+}
+
+// NewFailure returns the Repair.Failure for the text and the flow.Code that an operator has typed. It is nil if both are empty.
+func NewFailure(text string, code error) error {
+	switch hasCode := code.Error() != ""; {
+	case hasCode && text != "":
+		return fmt.Errorf("%s: %w", text, code)
+	case hasCode:
+		return code
+	case text != "":
+		return errors.New(text)
+	}
+	return nil
 }
 
 // Preview describes a Repair to an operator. The command and the monitor show the same texts.

@@ -1,0 +1,65 @@
+package flow
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Code is an error that is stored with a failure, so that errors.Is and errors.As still find it:
+//
+//	const ErrDeclined = flow.Code("declined")
+//
+// If a step or a workflow fails with an error that wraps a Code, the StepError or WorkflowError unwraps to that code. This also holds in
+// replays, through children and after undos. Only the first code that errors.As finds is kept, and the empty Code means none. A code does
+// not end a step's retries; wrap it with mongostore.Permanent for that.
+//
+// A code has at most 256 bytes. A failure with a longer one blocks the run, and Engine.ResolveStep rejects it with ErrInvalid.
+//
+// The stored text of the failure, as in Checkpoint.Error and Summary.Outcome, begins with the code: `[flow code "declined"] `.
+type Code string
+
+// Error returns the code itself.
+func (c Code) Error() string { return string(c) }
+
+// orNil returns nil for the empty Code.
+func (c Code) orNil() error {
+	if c == "" {
+		return nil
+	}
+	return c
+}
+
+const maxCodeBytes = 256
+
+// findCode returns the first Code in err. It rejects a long one, which the truncation of the stored text could cut.
+func findCode(err error) (code Code, _ error) {
+	if errors.As(err, &code); len(code) > maxCodeBytes {
+		return "", invalid("Code", fmt.Sprintf("must have at most %d bytes, got %d", maxCodeBytes, len(code)))
+	}
+	return code, nil
+}
+
+// The code is stored as a prefix of the text, because earlier releases pass only the text from a child to its parent.
+const beforeCode, afterCode = "[flow code ", "] "
+
+// encodeFailure returns the stored text of a failure. A text that only resembles the prefix gets the empty code, so it cannot forge one.
+func encodeFailure(code Code, text string) string {
+	if code != "" || strings.HasPrefix(text, beforeCode) {
+		text = beforeCode + strconv.Quote(string(code)) + afterCode + text
+	}
+	return toStorableText(text)
+}
+
+// decodeFailure reverses encodeFailure.
+func decodeFailure(stored string) (_ Code, text string) {
+	rest, hasPrefix := strings.CutPrefix(stored, beforeCode)
+	quoted, _ := strconv.QuotedPrefix(rest)
+	text, hasEnd := strings.CutPrefix(rest[len(quoted):], afterCode)
+	code, err := strconv.Unquote(quoted)
+	if !hasPrefix || !hasEnd || err != nil {
+		return "", stored
+	}
+	return Code(code), text
+}

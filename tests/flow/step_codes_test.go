@@ -1,0 +1,204 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+const errDeclined, errExpired = flow.Code("declined"), flow.Code("expired")
+
+// withAndWithoutStrict runs test in both modes, and under -short only with Strict.
+func withAndWithoutStrict(t *testing.T, test func(t *testing.T, f *fixture, opts flow.Options)) {
+	t.Helper()
+	t.Parallel()
+	for _, isStrict := range []bool{true, false} {
+		t.Run(fmt.Sprint("Strict=", isStrict), func(t *testing.T) {
+			if !isStrict {
+				mongotest.SkipIfShort(t, "sends many commands")
+			}
+			onAnyServer(t, func(t *testing.T, f *fixture) { test(t, f, flow.Options{Strict: isStrict}) })
+		})
+	}
+}
+
+func failForGood(c *flow.Context, name string, err error) error {
+	return flow.Do(c, name, func(context.Context) error { return mongostore.Permanent(err) })
+}
+
+func codeOf(err error) (code flow.Code) {
+	errors.As(err, &code)
+	return code
+}
+
+func failureOf(f *fixture, h *flow.Handle[int]) *flow.WorkflowError {
+	f.t.Helper()
+	_, err := h.Result(f.ctx())
+	var failure *flow.WorkflowError
+	require.ErrorAs(f.t, err, &failure)
+	return failure
+}
+
+func TestCodeSurvivesAChildAReplayAndAnUndo(t *testing.T) {
+	withAndWithoutStrict(t, func(t *testing.T, f *fixture, opts flow.Options) {
+		var undone stepJournal
+		deploy := func() (*flow.Engine, *flow.Workflow[int, int]) {
+			e := f.engine(opts)
+			action := func(name string, err error) *flow.Action[int, int] {
+				return flow.RegisterAction(e, name, func(context.Context, int) (int, error) { return 0, err },
+					func(context.Context, int, int) error { undone.add(name); return nil })
+			}
+			reserve, charge := action("reserve", nil), action("charge", mongostore.Permanent(fmt.Errorf("card 7: %w", errDeclined)))
+			child := registerProcedure(e, "pay", func(c *flow.Context) error {
+				_, _ = reserve.Do(c, "reserve", 0)
+				_, err := charge.Do(c, "charge", 0)
+				return errors.Join(err, flow.Sleep(c, "replay", time.Hour))
+			})
+			return e, registerProcedure(e, "order", func(c *flow.Context) error {
+				_, err := flow.RunChild(c, child, "child", 0)
+				return err
+			})
+		}
+		first, _ := deploy()
+		second, order := deploy()
+		h := start(f, order, "r", 0)
+		f.drain(first)
+		f.clock.RunUntilIdle(t, second)
+
+		failure := failureOf(f, h)
+		require.ErrorIs(t, failure, errDeclined)
+		require.NotErrorIs(t, failure, errExpired)
+		require.Equal(t, `flow: step "child" failed: flow: step "charge" failed: card 7: declined`, failure.Message)
+		require.Equal(t, `[flow code "declined"] `+failure.Message, f.describe(second, "r").Summary.Outcome)
+		require.Equal(t, []string{"reserve"}, undone.all(), "a declined charge is not refunded")
+	})
+}
+
+func TestCodeLeavesARunResumable(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	withAndWithoutStrict(t, func(t *testing.T, f *fixture, opts flow.Options) {
+		e, outcomes := f.engine(opts), []error{mongostore.Permanent(errDeclined), mongostore.Permanent(errExpired), nil}
+		child := registerProcedure(e, "pay", func(c *flow.Context) error {
+			return flow.Do(c, "charge", func(context.Context) error { return outcomes[0] })
+		})
+		h := start(f, registerProcedure(e, "order", func(c *flow.Context) error {
+			_, err := flow.RunChild(c, child, "child", 0)
+			return err
+		}), "r", 0)
+		for _, want := range []flow.Code{errDeclined, errExpired} {
+			f.drain(e)
+			require.Equal(t, want, codeOf(failureOf(f, h)))
+			outcomes = outcomes[1:]
+			require.NoError(t, e.Resume(f.ctx(), "r"))
+		}
+		f.drain(e)
+		f.requireStatus(e, "r", "DONE")
+	})
+}
+
+func TestCodeAndTextAreStoredExactly(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	odd, lookalike := flow.Code("a\"] \\\n\x00\xff"), errors.New(`[flow code "declined"] no`)
+	longest := flow.Code(strings.Repeat("\x00", 256))
+	for name, tc := range map[string]struct {
+		err  error
+		code flow.Code
+		text string
+	}{
+		"First":          {errors.Join(errExpired, errDeclined), errExpired, "expired\ndeclined"},
+		"Odd":            {odd, odd, "a\"] \\\n\uFFFD\uFFFD"},
+		"Longest":        {fmt.Errorf("%s%.0w", strings.Repeat("x", 5000), longest), longest, "xxx"},
+		"Empty":          {fmt.Errorf("a%w", flow.Code("")), "", "a"},
+		"Lookalike":      {lookalike, "", lookalike.Error()},
+		"CodedLookalike": {fmt.Errorf("%w%.0w", lookalike, errExpired), errExpired, lookalike.Error()},
+		"Unfinished":     {errors.New(`[flow code "a`), "", `[flow code "a`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				e := f.engine(flow.Options{})
+				var failed *flow.StepError
+				h := start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+					errors.As(failForGood(c, "a", tc.err), &failed)
+					return tc.err
+				}), "r", 0)
+				f.drain(e)
+
+				failure := failureOf(f, h)
+				require.Equal(t, []flow.Code{tc.code, tc.code}, []flow.Code{codeOf(failed), codeOf(failure)})
+				require.Equal(t, failed.Message, failure.Message)
+				require.True(t, strings.HasPrefix(failed.Message, tc.text), failed.Message)
+			})
+		})
+	}
+}
+
+func TestCodeIsNotForgedByTheReasonForTerminate(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		const reason = `[flow code "declined"] no`
+		e := f.engine(flow.Options{})
+		h := start(f, flow.Register[int, int](e, "w", nil), "r", 0)
+		require.NoError(t, e.Terminate(f.ctx(), "r", reason))
+		require.Equal(t, &flow.WorkflowError{RunID: "r", Workflow: "w", Message: reason}, failureOf(f, h))
+	})
+}
+
+func TestCodeSurvivesRetriesATransactionAnInterceptorAndATimeout(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{Interceptor: func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
+			_ = next(ctx)
+			return errors.New("redacted")
+		}})
+		var failed *flow.StepError
+		child := registerProcedure(e, "pay", func(c *flow.Context) error {
+			_, err := flow.Transaction(c, "a", func(context.Context) (int, error) { return 0, errDeclined }, flow.StepOptions{MaxAttempts: 2})
+			errors.As(err, &failed)
+			return errors.Join(err, flow.Sleep(c, "long", 2*time.Hour))
+		})
+		h := start(f, registerProcedure(e, "order", func(c *flow.Context) error {
+			started, err := flow.StartChild(c, child, "child", 0, flow.StartOptions{Timeout: time.Hour})
+			if err == nil {
+				_, err = started.Wait(c)
+			}
+			return err
+		}), "r", 0)
+		f.clock.RunUntilIdle(t, e)
+
+		require.Equal(t, 2, failed.Attempts)
+		require.Equal(t, errDeclined, codeOf(failureOf(f, h)))
+		require.Contains(t, failureOf(f, h).Message, `failed: timed out: flow: step "a" failed: redacted`)
+	})
+}
+
+func TestCodeThatIsTooLongBlocksTheRunAndIsRejectedByResolveStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, long := f.engine(flow.Options{}), flow.Code(strings.Repeat("x", 257))
+		h := start(f, registerProcedure(e, "step", func(c *flow.Context) error { return failForGood(c, "a", long) }), "step", 0)
+		start(f, registerProcedure(e, "run", func(*flow.Context) error { return long }), "run", 0)
+		f.drain(e)
+		for _, id := range []string{"step", "run"} {
+			requireBlockedBy(f, e, id, "Code")
+			require.Empty(t, f.checkpoints(e, id))
+		}
+
+		_, err := e.Store().Pause(f.ctx(), "step")
+		require.NoError(t, err)
+		requireInvalidField(t, e.ResolveStep(f.ctx(), "step", "step a", nil, long), "Code")
+		require.NoError(t, e.ResolveStep(f.ctx(), "step", "step a", nil, errDeclined))
+		_, err = e.Store().Resume(f.ctx(), "step")
+		require.NoError(t, err)
+		f.drain(e)
+		require.ErrorIs(t, failureOf(f, h), errDeclined)
+	})
+}
