@@ -20,9 +20,9 @@ func TestModelWithBursts(t *testing.T) {
 	for name, splitsLimits := range map[string]bool{"unsplit": false, "split": true} {
 		t.Run(name, func(t *testing.T) {
 			runScenarios(t, 4, func(t *testing.T, server *mongotest.Server, seed, index uint64) *burstScenario {
-				s := &burstScenario{scenario: newEmptyScenario(t, server, seed, index, themeWithLimits(seed, index))}
+				s := &burstScenario{scenario: newEmptyScenario(t, server, seed, index, themeWithLimits(seed, 0))}
 				s.splitsLimits = splitsLimits
-				s.generate()
+				s.generate(index%2 == 1)
 				s.setUp(seed, index, s)
 				return s
 			})
@@ -39,13 +39,13 @@ type burstScenario struct {
 	begun map[string][]int // the indexes of the steps in the order of their starts, by key; journal.mu guards it
 }
 
-// generate gives one of the first steps of each run a cost above the whole rate, unless the theme has no costs.
-func (s *burstScenario) generate() {
+// generate gives one of the first steps of each run a cost above the whole rate, if hasCosts is true.
+func (s *burstScenario) generate(hasCosts bool) {
 	total, perKey := flow.Quota{Rate: 6 + s.IntN(4), Per: ratePeriod}, flow.Quota{Rate: 4 + s.IntN(2), Per: ratePeriod}
 	s.program.limits = map[string]flow.Limit{ratedStepLimit: {Total: total, PerKey: perKey}}
 	s.costs, s.begun = map[string][]int{}, map[string][]int{}
 	for _, key := range ticketKeys {
-		if s.costs[key] = make([]int, stepsPerBurst); s.theme.costs.Rand == nil {
+		if s.costs[key] = make([]int, stepsPerBurst); !hasCosts {
 			continue
 		}
 		for i := range stepsPerBurst {

@@ -35,7 +35,7 @@ func TestModelWithRepeatableSteps(t *testing.T) {
 
 // TestModelWithLimits gives most runs and steps a ticket. Deploys change the tickets, and operations change the quotas.
 func TestModelWithLimits(t *testing.T) {
-	runScenarios(t, 8, newScenarioWithLimits)
+	runScenarios(t, mongotest.Scale(t, 16, 8), newScenarioWithLimits) // the last eight have costs
 }
 
 func newScenarioWithLimits(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {

@@ -12,7 +12,7 @@ import (
 // TestModelWithSplitLimits is TestModelWithLimits with engines that move every holder and start to a record as soon as they can.
 func TestModelWithSplitLimits(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	runScenarios(t, 8, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
+	runScenarios(t, 16, func(t *testing.T, server *mongotest.Server, seed, index uint64) *scenario {
 		s := newEmptyScenario(t, server, seed, index, themeWithLimits(seed, index))
 		s.program = generateProgram(s.dice, s.theme)
 		rated := s.program.limits[ratedStepLimit]

@@ -29,8 +29,8 @@ var limitsTheme = theme{
 	operationsDuringStall: map[string]int{"cancel": 5, "terminate": 2, "pause": 2},
 }
 
-// themeWithLimits alternates between limitsTheme and the others, and adds the operations for limits. Every second pair of scenarios
-// has costs. The others show an excess of one start, for which a large cost would allow.
+// themeWithLimits alternates between limitsTheme and the others, and adds the operations for limits. Every second group of eight
+// scenarios has costs. The others show an excess of one start, for which a large cost would allow.
 func themeWithLimits(seed, index uint64) theme {
 	th := limitsTheme
 	if index%2 == 1 {
@@ -39,7 +39,7 @@ func themeWithLimits(seed, index uint64) theme {
 	weights := map[string]int{"set quota": 7, "deploy": 3, "stall and compete": 6, "stall, deploy and cancel": 12}
 	maps.Copy(weights, th.operations)
 	th.operations, th.hasLimits = weights, true
-	if index/2%2 == 1 {
+	if index/8%2 == 1 {
 		th.costs = dice{rand.New(rand.NewPCG(seed, ^index))}
 	}
 	return th
@@ -54,13 +54,17 @@ func (g *generator) generateLimits() {
 		ratedStepLimit: {Total: flow.Quota{Concurrency: g.IntN(3), Rate: 3, Per: ratePeriod}, PerKey: pick(g.dice, flow.Quota{}, rate(2))},
 	}
 	g.deploysOnlyTickets = g.chance(50) || g.name == limitsTheme.name
+	stepLimits := []string{stepLimit, stepLimit, ratedStepLimit, ""}
+	if g.hasCosts() {
+		stepLimits = []string{stepLimit, ratedStepLimit, ratedStepLimit, ratedStepLimit, ratedStepLimit, ""}
+	}
 	for _, name := range slices.Sorted(maps.Keys(g.program.calls)) {
 		c := g.program.calls[name]
 		for version := range c.tickets {
 			switch {
 			case c.kind != kindStep && c.kind != kindTransaction && c.kind != kindCharge:
 			case version == 0 || g.chance(75):
-				c.tickets[version] = g.withCost(pickTicket(g.dice, stepLimit, stepLimit, ratedStepLimit, ""))
+				c.tickets[version] = g.withCost(pickTicket(g.dice, stepLimits...))
 			default: // the deploy changes at most the cost
 				c.tickets[version] = g.withCost(c.tickets[version-1])
 			}
@@ -76,9 +80,11 @@ func pickTicket(d dice, limits ...string) flow.Ticket {
 	return flow.Ticket{}
 }
 
+func (th theme) hasCosts() bool { return th.costs.Rand != nil }
+
 // withCost gives t a random cost, unless t is zero or the theme has no costs. The last two costs exceed every Rate.
 func (th theme) withCost(t flow.Ticket) flow.Ticket {
-	if th.costs.Rand != nil && t.Limit != "" {
+	if th.hasCosts() && t.Limit != "" {
 		t.Cost = pick(th.costs, 0, 0, 1, 1, 2, 2, 3, 4, 1_000_000_000)
 	}
 	return t
