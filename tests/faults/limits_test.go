@@ -28,6 +28,7 @@ const (
 	limitedKeys  = 100
 	runsPerRound = 500
 	spareKey     = "spare" // of the runs that reachRate adds to the plan
+	maxSmallCost = 8       // in the first queue
 )
 
 var (
@@ -148,8 +149,12 @@ func (s *limitsScenario) plan(i int) limitedRun {
 	key := i % limitedKeys
 	if i%runsPerRound == runsPerRound/2+1 {
 		r.Asks = askRate + 5
-	} else if s.rnd.IntN(15) == 0 {
-		r.Asks = 1
+	} else if i%runsPerRound == 3 { // its small costs add up to about twice the rate, and one cost exceeds the whole rate
+		r.Asks = 4 * askRate / maxSmallCost
+		r.AskCosts = s.pickCosts(r.Asks, maxSmallCost)
+		r.AskCosts[s.rnd.IntN(r.Asks)] = s.pickOversizedCost(askRate)
+	} else if i > 3 && s.rnd.IntN(15) == 0 { // the runs before it have no costs
+		r.Asks, r.AskCosts = 1, s.pickCosts(1, maxSmallCost)
 	}
 	if n := s.rnd.IntN(20); n == 0 {
 		r.Works = 3
@@ -179,6 +184,16 @@ func (s *limitsScenario) plan(i int) limitedRun {
 	r.IsNeverStopped = r.control == ""
 	return r
 }
+
+// pickCosts returns n costs from 0 to highest.
+func (s *limitsScenario) pickCosts(n, highest int) (costs []int) {
+	for range n {
+		costs = append(costs, s.rnd.IntN(highest+1))
+	}
+	return costs
+}
+
+func (s *limitsScenario) pickOversizedCost(rate int) int { return rate + 1 + s.rnd.IntN(10*rate) }
 
 func (s *limitsScenario) run(rates faultRates) {
 	began := time.Now()
@@ -246,7 +261,8 @@ func (s *limitsScenario) runWithFaults() bool {
 }
 
 // reachRate starts the first run, whose steps should use up the rate within one period. Cold or slow workers may take longer, so
-// it adds such a run whenever the rate is unused again, until the journal shows the peak.
+// it adds such a run whenever the rate is unused again, until the journal shows the peak. These runs have no costs, so that an
+// excess of one start shows.
 func (s *limitsScenario) reachRate() bool {
 	first, started := s.runs[0], 1
 	spare := limitedInput{Key: spareKey, Asks: first.Asks, IsNeverStopped: true}

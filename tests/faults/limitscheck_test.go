@@ -55,6 +55,7 @@ func (s *limitsScenario) check() {
 		{"steps at once", workLimit, workConcurrency, u.works},
 		{"starts within a period", askLimit, askRate, u.asks},
 	})
+	s.checkCosts("costs within a period", attempts, askRate, u.askCosts)
 	s.split.check(ctx)
 	t.Logf("%+v", *r)
 	assert.Positive(t, r.InterruptedAttempts, "interrupted attempts")
@@ -98,6 +99,19 @@ func (s *limitsScenario) checkQuotas(attempts []timedAttempt, peaks []quotaPeak)
 			r.ExceededQuotas++
 			logAttemptsAround(s.t, attempts, q.limit, q.at)
 		}
+	}
+}
+
+// checkCosts requires that no period exceeds the rate by a whole ticket's cost, and that a ticket above the whole rate has been admitted.
+// checkEnds finds any other such ticket that starves.
+func (s *limitsScenario) checkCosts(name string, attempts []timedAttempt, rate int, u costUsage) {
+	highest := u.withoutLargest
+	s.t.Logf("%s, without the largest: %d under a rate of %d, reached %d times; largest cost %d",
+		name, highest.use, rate, highest.times, u.largestCost)
+	assert.Greater(s.t, u.largestCost, rate, "%s: the largest that was admitted", name)
+	if !assert.Less(s.t, highest.use, rate, "%s, without the largest", name) {
+		s.record.ExceededQuotas++
+		logAttemptsAround(s.t, attempts, askLimit, highest.at)
 	}
 }
 

@@ -21,7 +21,8 @@ import (
 // This file has the part of TestLimitsSurviveKills that uses splitQueue. Its runs go on for as long as those of the first queue.
 
 const (
-	splitKeys = 4
+	// The steps of the first keys have costs. The other keys show an excess of one start, for which a large cost would allow.
+	splitKeys, splitKeysWithCosts = 4, 2
 	// The starts of dailyKey never expire, so its waiting runs would reveal a lost record after an outage of any length.
 	dailyKey, dailyRate = "daily", 3
 )
@@ -49,12 +50,12 @@ func newSplitWorkload(s *limitsScenario, direct, proxied *mongo.Client, isSharde
 // begin keeps more runs open for each key than it has slots, until end is called or ctx ends.
 func (w *splitWorkload) begin(ctx context.Context) {
 	for range 2 * dailyRate {
-		w.queue.start(ctx, w.plan(dailyKey))
+		w.queue.start(ctx, w.plan(dailyKey, false))
 	}
 	for i := range splitKeys * (splitKeyConcurrency + 1) {
 		w.callers.Go(func() {
 			for !w.isEnding.Load() && ctx.Err() == nil {
-				w.execute(ctx, w.plan(fmt.Sprint("tenant ", i%splitKeys)))
+				w.execute(ctx, w.plan(fmt.Sprint("tenant ", i%splitKeys), i%splitKeys < splitKeysWithCosts))
 			}
 		})
 	}
@@ -65,12 +66,17 @@ func (w *splitWorkload) begin(ctx context.Context) {
 	})
 }
 
-func (w *splitWorkload) plan(key string) limitedRun {
+func (w *splitWorkload) plan(key string, hasCosts bool) limitedRun {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	rnd, n := w.queue.rnd, len(w.queue.runs)
 	r := limitedRun{id: fmt.Sprint(splitQueue, n), limitedInput: limitedInput{Queue: splitQueue, Key: key, Asks: 1 + rnd.IntN(3), Works: 1}}
 	r.Sleep = time.Duration(100+rnd.IntN(900)) * time.Millisecond
+	if hasCosts {
+		if r.AskCosts = w.queue.pickCosts(r.Asks, splitAskRate); rnd.IntN(3) == 0 {
+			r.AskCosts[rnd.IntN(r.Asks)] = w.queue.pickOversizedCost(splitAskRate)
+		}
+	}
 	if key == dailyKey {
 		r.control = terminateRun // by end
 	} else if kind := n / 4; n%4 == 0 {
@@ -109,10 +115,12 @@ func (w *splitWorkload) sampleRecords(ctx context.Context) bool {
 	return hasHolders && hasStarts
 }
 
-// end waits until every quota has been reached, and then lets the open runs end. It reports whether they have.
+// end waits until every quota has been reached, and a ticket above the whole rate has been admitted while small ones keep arriving.
+// It then lets the open runs end, and reports whether they have.
 func (w *splitWorkload) end(ctx context.Context) bool {
-	hasReachedQuotas := w.queue.poll("the split limits' quotas to be reached", func(context.Context) bool {
-		return !slices.ContainsFunc(splitPeaks(w.queue.journal.timedAttemptsIn(splitQueue)), func(q quotaPeak) bool { return q.use < q.quota })
+	hasReachedQuotas := w.queue.poll("the split limits' quotas to be reached, also by one ticket", func(context.Context) bool {
+		peaks, costs := splitPeaks(w.queue.journal.timedAttemptsIn(splitQueue))
+		return costs.largestCost > splitAskRate && !slices.ContainsFunc(peaks, func(q quotaPeak) bool { return q.use < q.quota })
 	})
 	w.isEnding.Store(true)
 	var hasEnded atomic.Bool
@@ -126,7 +134,7 @@ func (w *splitWorkload) end(ctx context.Context) bool {
 	return true
 }
 
-func splitPeaks(attempts []timedAttempt) []quotaPeak {
+func splitPeaks(attempts []timedAttempt) (_ []quotaPeak, costsPerKey costUsage) {
 	byKey, dailyRuns := map[string][]timedAttempt{}, map[string]bool{}
 	for _, a := range attempts {
 		if byKey[a.Key] = append(byKey[a.Key], a); a.Key == dailyKey {
@@ -135,7 +143,9 @@ func splitPeaks(attempts []timedAttempt) []quotaPeak {
 	}
 	var asksPerKey peak
 	for _, ofKey := range byKey {
-		asksPerKey.add(usageOf(ofKey).asks)
+		u := usageOf(ofKey)
+		asksPerKey.add(u.asks)
+		costsPerKey.add(u.askCosts)
 	}
 	u := usageOf(attempts)
 	return []quotaPeak{
@@ -144,12 +154,14 @@ func splitPeaks(attempts []timedAttempt) []quotaPeak {
 		{"split: runs of one key within a day", runLimit, dailyRate, peak{use: len(dailyRuns), times: 1}},
 		{"split: steps at once", workLimit, splitWorkConcurrency, u.works},
 		{"split: starts of one key within a period", askLimit, splitAskRate, asksPerKey},
-	}
+	}, costsPerKey
 }
 
 func (w *splitWorkload) check(ctx context.Context) {
 	t, r, attempts := w.queue.t, w.queue.record, w.queue.journal.timedAttemptsIn(splitQueue)
-	w.queue.checkQueue(ctx, attempts, splitPeaks(attempts))
+	peaks, costs := splitPeaks(attempts)
+	w.queue.checkQueue(ctx, attempts, peaks)
+	w.queue.checkCosts("split: costs of one key within a period", attempts, splitAskRate, costs)
 	leaked, err := w.documents.CountDocuments(ctx, bson.M{"_id.holder_of": bson.M{"$exists": true}}) // also those that LimitStats ignores
 	require.NoError(t, err)
 	r.SplitRuns, r.HolderRecords, r.StartsRecords, r.LeakedRecords = len(w.queue.runs), len(w.seenHolders), len(w.seenStarts), int(leaked)

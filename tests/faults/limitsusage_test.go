@@ -18,6 +18,7 @@ type timedAttempt struct {
 	Queue                     string
 	Activation                string // differs for each call of the run's function
 	Process                   int
+	Cost                      int  // Ticket.Cost
 	Number                    int  // StepInfo.Attempt, which advances only if the engine knows the outcome of the attempt before
 	IsNeverStopped            bool // its run is neither cancelled nor terminated
 
@@ -66,10 +67,42 @@ func peakOverlap(spans []span) (highest peak) {
 	return highest
 }
 
+// ratedStart is an attempt that counts against the rate.
+type ratedStart struct {
+	at   int64
+	cost int // at least 1
+}
+
+// costUsage is the use of a rate by the costs of the attempts.
+type costUsage struct {
+	withoutLargest peak // of the costs that began in a period, minus the largest of them; it must stay below the rate
+	largestCost    int
+}
+
+func (u *costUsage) add(other costUsage) {
+	u.withoutLargest.add(other.withoutLargest)
+	u.largestCost = max(u.largestCost, other.largestCost)
+}
+
+// costUsageOf examines the period that ends with each start. It leaves out the largest cost instead of the latest, because attempts may
+// begin in another order than that of their admission.
+func costUsageOf(starts []ratedStart) (u costUsage) {
+	slices.SortFunc(starts, func(a, b ratedStart) int { return cmp.Compare(a.at, b.at) })
+	for last, end := range starts {
+		var sum, largest int
+		for i := last; i >= 0 && end.at-starts[i].at < int64(askPeriod); i-- {
+			sum, largest = sum+starts[i].cost, max(largest, starts[i].cost)
+		}
+		u.add(costUsage{peak{sum - largest, 1, end.at}, largest})
+	}
+	return u
+}
+
 // quotaUsage holds the peak of each quota. Only the two documented exceptions are left out: the part of an attempt after
 // the loss of its lease does not count against a concurrency, and a repeated attempt does not count against the rate.
 type quotaUsage struct {
-	runs, runsPerKey, works, asks peak
+	runs, runsPerKey, works, asks peak // asks ignores costs
+	askCosts                      costUsage
 	outlived, repeated            int // the attempts that an exception applies to
 	interrupted                   int // the attempts that a kill has ended
 }
@@ -82,6 +115,7 @@ func usageOf(attempts []timedAttempt) (u quotaUsage) {
 		byStep[callID{a.Run, a.Step}] = append(byStep[callID{a.Run, a.Step}], a)
 	}
 	var works, asks []span
+	var starts []ratedStart
 	runsByKey := map[string]map[string]span{}
 	for _, all := range byStep {
 		resultAt := earliestResult(all)
@@ -100,6 +134,7 @@ func usageOf(attempts []timedAttempt) (u quotaUsage) {
 				u.repeated++
 			case a.Limit == askLimit:
 				asks = append(asks, span{a.Began, a.Began + int64(askPeriod)})
+				starts = append(starts, ratedStart{a.Began, max(a.Cost, 1)})
 			}
 			if runsByKey[a.Key] == nil {
 				runsByKey[a.Key] = map[string]span{}
@@ -118,7 +153,7 @@ func usageOf(attempts []timedAttempt) (u quotaUsage) {
 		u.runsPerKey.add(peakOverlap(slices.Collect(maps.Values(ofKey))))
 		runs = slices.AppendSeq(runs, maps.Values(ofKey))
 	}
-	u.runs, u.works, u.asks = peakOverlap(runs), peakOverlap(works), peakOverlap(asks)
+	u.runs, u.works, u.asks, u.askCosts = peakOverlap(runs), peakOverlap(works), peakOverlap(asks), costUsageOf(starts)
 	return u
 }
 
@@ -184,6 +219,23 @@ func TestUsageLeavesOutOnlyTheExceptions(t *testing.T) {
 	require.Equal(t, []int{3, 2}, []int{u.runs.use, u.runsPerKey.use}, "a run counts between its steps")
 }
 
+func TestCostUsageLeavesOutTheLargestCostOfEachPeriod(t *testing.T) {
+	t.Parallel()
+	const period = int64(askPeriod)
+	for name, c := range map[string]struct {
+		starts                  []ratedStart
+		withoutLargest, largest int
+	}{
+		"alone":             {[]ratedStart{{1, 90}}, 0, 90},
+		"largest first":     {[]ratedStart{{3, 2}, {1, 90}, {2, 1}}, 3, 90},
+		"within the period": {[]ratedStart{{1, 90}, {period, 90}}, 90, 90},
+		"a period later":    {[]ratedStart{{1, 90}, {1 + period, 5}, {2 + period, 4}}, 4, 90},
+	} {
+		u := costUsageOf(c.starts)
+		require.Equal(t, []int{c.withoutLargest, c.largest}, []int{u.withoutLargest.use, u.largestCost}, name)
+	}
+}
+
 func TestUsageCountsARunWithoutALeaseOnlyWhileItCannotHaveFinished(t *testing.T) {
 	t.Parallel()
 	lost := timedAttempt{Run: "a", Step: "s", Activation: "1", Began: 10, LostLease: 20, Ended: 60}
@@ -205,7 +257,7 @@ func logAttemptsAround(t *testing.T, attempts []timedAttempt, limit string, at i
 	slices.SortFunc(attempts, func(a, b timedAttempt) int { return cmp.Compare(a.Began, b.Began) })
 	for _, a := range attempts {
 		if a.Limit == limit && a.Began <= at && (a.Ended > at || limit != workLimit && a.Began > at-int64(askPeriod)) {
-			t.Logf("%s %s, attempt %d in process %d: from %v to %v", a.Run, a.Step, a.Number, a.Process,
+			t.Logf("%s %s, attempt %d with cost %d in process %d: from %v to %v", a.Run, a.Step, a.Number, a.Cost, a.Process,
 				time.Duration(a.Began-at), time.Duration(a.Ended-at))
 		}
 	}

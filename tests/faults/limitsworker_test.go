@@ -56,6 +56,7 @@ type limitedInput struct {
 	Queue, Key     string
 	Priority       int
 	Asks, Works    int           // the numbers of parallel steps in askLimit, and then in workLimit
+	AskCosts       []int         // one for each step in askLimit, or nil for tickets without a cost
 	Sleep          time.Duration // between the two
 	HeldLimit      string
 	IsNeverStopped bool // the test neither cancels nor terminates it
@@ -144,8 +145,11 @@ func (w *flowWorker) job(c *flow.Context, in limitedInput) (bool, error) {
 			if limit != "" { // the branches of a run wait with different priorities
 				opts.Ticket = flow.Ticket{Limit: limit, Key: in.Key, Priority: in.Priority + i%2}
 			}
+			if limit == askLimit && in.AskCosts != nil {
+				opts.Ticket.Cost = in.AskCosts[i]
+			}
 			a := timedAttempt{Run: c.RunID(), Key: in.Key, Step: fmt.Sprint(name, " ", i), Limit: limit, Activation: activation}
-			a.Queue, a.IsNeverStopped = in.Queue, in.IsNeverStopped
+			a.Queue, a.IsNeverStopped, a.Cost = in.Queue, in.IsNeverStopped, opts.Ticket.Cost
 			return flow.Do(c, a.Step, func(ctx context.Context) error {
 				end := measure(ctx, a)
 				if limit != "" && limit == in.HeldLimit {
