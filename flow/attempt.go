@@ -142,7 +142,7 @@ func (t *attempt) callThroughInterceptor() error {
 		defer end()
 		a.syncer.wake()
 	}
-	if a.opts.Interceptor == nil {
+	if a.opts.Interceptor == nil || t.isInternal {
 		return t.call(ctx)
 	}
 	info := a.newStepInfo(t.name, t.number)

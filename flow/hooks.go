@@ -14,6 +14,8 @@ func init() {
 	hook.Register(hook.Provider[Engine, Engine, runquery.Control]{OfStore: func(e *Engine) runquery.Control { return engineControl{e} }})
 	hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfStore: exposeInternals})
 	hook.Register(hook.Provider[Engine, Engine, hook.SavedRuns]{OfStore: func(e *Engine) hook.SavedRuns { return savedRuns{e} }})
+	type forCron = hook.CronSupport[Context]
+	hook.Register(hook.Provider[Engine, Engine, forCron]{OfStore: func(e *Engine) forCron { return cronSupport{e} }})
 }
 
 // engineControl implements runquery.Control for the mongostore CLI and the monitor, so that Engine need not export these methods.

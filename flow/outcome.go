@@ -190,7 +190,10 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 		r.Cancelled.ValidIn = next.Generation
 	}
 	next.SignalsBefore, next.UnreadBefore = a.signalsThatWouldLoop(r)
-	a.locked(func() { next.Calls = a.calls.nextGenerationCalls })
+	a.locked(func() {
+		next.Calls = a.calls.nextGenerationCalls
+		r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return s.Number <= a.signals.lastTaken })
+	})
 	next.InheritedCancel = r.Cancel
 	r.GenerationState = next
 	r.Restarts++

@@ -11,6 +11,7 @@ type signalState struct {
 	activation        *activation
 	decodeErrors      map[int64]string // why each rejected signal did not decode, by signal number
 	lastCheckedByName map[string]int64 // by signal name: the highest signal number that the pending wait has checked
+	lastTaken         int64            // ContinueAsNew removes the signals up to this number; see cronSupport.TakeSignals
 }
 
 // maxDecodeErrorBytes limits the error text stored with a signal, so that the errors of 1,000 signals cannot fill the run's document.

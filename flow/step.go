@@ -178,6 +178,7 @@ type step struct {
 	name, checkpointName string
 	fn                   func(context.Context) (payload, error)
 	isTransaction        bool
+	isInternal           bool // Options.Interceptor does not see the step
 	state                callState
 	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
 

@@ -102,6 +102,13 @@ func (v *runView) latest() *run {
 	return v.run
 }
 
+// latestWithTime is like latest, and also returns when that read began, by Config.Clock.
+func (v *runView) latestWithTime() (_ *run, readAt time.Time) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.run, v.readAt
+}
+
 // commitIf applies change to a copy of the latest run, and commits that if change reports true. The activation continues. After a
 // conflict commitIf calls change again. The commit fails if the lease was lost.
 func (v *runView) commitIf(change func(*run) bool) error {

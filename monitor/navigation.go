@@ -42,8 +42,17 @@ func (m *monitor) checkForOptionalTabs(ctx context.Context) {
 	// Most queues have no schedule, so only the overview checks for one every time.
 	if minute := m.now().Unix() / 60; m.schedulesCheckedInMinute.Swap(minute) != minute {
 		schedules, _ := m.runs.queries.Schedules(ctx)
-		m.schedulesExist.Store(len(schedules) > 0)
+		m.noteSchedules(ctx, len(schedules))
 	}
+}
+
+// noteSchedules records whether the queue has any schedule. fixed is the number of those of Workflow.Schedule.
+func (m *monitor) noteSchedules(ctx context.Context, fixed int) {
+	exist := fixed > 0
+	if !exist {
+		exist, _ = m.runs.queries.HasEditableSchedules(ctx)
+	}
+	m.schedulesExist.Store(exist)
 }
 
 // partSwitcher links to the parts of a site. Its URLs have their scope already.

@@ -102,7 +102,7 @@ func (m *monitor) readScheduleFindings(r *pageRequest, findings *findingList) er
 	if err != nil {
 		return err
 	}
-	m.schedulesExist.Store(len(schedules) > 0)
+	m.noteSchedules(r.ctx, len(schedules))
 	m.schedulesCheckedInMinute.Store(r.now.Unix() / 60)
 	var problems, paused findingList
 	for _, s := range schedules {

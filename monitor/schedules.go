@@ -39,21 +39,14 @@ type scheduledRunRow struct {
 	Time string // for which it was scheduled
 }
 
-// loadSchedules lists the schedules that need attention first, so that none of them hides on a later page.
 func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
-	skip, err := strconv.Atoi(cmp.Or(r.query.Get("after"), "0"))
-	if err != nil || skip < 0 {
-		return loadedPage{}, invalidRequestError(`The parameter "after" must be the number of schedules to skip.`)
-	}
-	rows, err := m.readScheduleRows(r)
+	schedules, next, err := m.readSchedulesPage(r, r.query.Get("after"))
 	if err != nil {
 		return loadedPage{}, err
 	}
-	rows, next := rows[min(skip, len(rows)):], ""
-	if len(rows) > schedulesPerPage {
-		rows, next = rows[:schedulesPerPage], strconv.Itoa(skip+schedulesPerPage)
-	}
-	for i := range rows {
+	rows := make([]scheduleRow, len(schedules))
+	for i, s := range schedules {
+		rows[i] = r.newScheduleRow(s)
 		if err := m.readScheduledRuns(r, &rows[i]); err != nil {
 			return loadedPage{}, err
 		}
@@ -62,22 +55,46 @@ func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Schedules", templateData: schedulesPage{rows, pager}}, nil
 }
 
-func (m *monitor) readScheduleRows(r *pageRequest) ([]scheduleRow, error) {
-	schedules, err := m.runs.queries.CheckSchedules(r.ctx, r.now)
-	var bad, others []scheduleRow
-	for _, s := range schedules {
-		row := scheduleRow{CheckedSchedule: s, Label: strings.ToUpper(s.State[:1]) + spellScheduleState(s.State)[1:]}
-		row.NextTime, row.Paused, row.Stopped = r.newTimeView(s.Next), r.newTimeView(s.PausedAt), r.newTimeView(s.FinishedAt)
-		if s.Failure != nil {
-			row.FailingSince, row.RetryAt = r.newTimeView(s.Failure.Since), r.newTimeView(s.Failure.RetryAt)
+// readSchedulesPage lists the schedules of Workflow.Schedule, and then those of cron.Register. after is the number of the former to skip,
+// or a cursor of the latter.
+func (m *monitor) readSchedulesPage(r *pageRequest, after string) (page []runquery.CheckedSchedule, next string, _ error) {
+	if !strings.HasPrefix(after, runformat.CronPrefix) {
+		skip, err := strconv.Atoi(cmp.Or(after, "0"))
+		if err != nil || skip < 0 {
+			return nil, "", invalidRequestError(`The parameter "after" must be the number of schedules to skip.`)
 		}
+		if page, err = m.readFixedSchedules(r); err != nil {
+			return nil, "", err
+		}
+		if page, after = page[min(skip, len(page)):], ""; len(page) > schedulesPerPage {
+			return page[:schedulesPerPage], strconv.Itoa(skip + schedulesPerPage), nil
+		}
+	}
+	editable, next, err := m.runs.queries.CheckEditableSchedules(r.ctx, r.now, unescapeFilterValue(after), schedulesPerPage)
+	return append(page, editable...), escapeFilterValue(next), err
+}
+
+// readFixedSchedules lists the schedules that need attention first, so that none of them hides on a later page.
+func (m *monitor) readFixedSchedules(r *pageRequest) ([]runquery.CheckedSchedule, error) {
+	schedules, err := m.runs.queries.CheckSchedules(r.ctx, r.now)
+	var bad, others []runquery.CheckedSchedule
+	for _, s := range schedules {
 		if s.IsProblem {
-			bad = append(bad, row)
+			bad = append(bad, s)
 		} else {
-			others = append(others, row)
+			others = append(others, s)
 		}
 	}
 	return slices.Concat(bad, others), err
+}
+
+func (r *pageRequest) newScheduleRow(s runquery.CheckedSchedule) scheduleRow {
+	row := scheduleRow{CheckedSchedule: s, Label: strings.ToUpper(s.State[:1]) + spellScheduleState(s.State)[1:]}
+	row.NextTime, row.Paused, row.Stopped = r.newTimeView(s.Next), r.newTimeView(s.PausedAt), r.newTimeView(s.FinishedAt)
+	if s.Failure != nil {
+		row.FailingSince, row.RetryAt = r.newTimeView(s.Failure.Since), r.newTimeView(s.Failure.RetryAt)
+	}
+	return row
 }
 
 var spellScheduleState = strings.NewReplacer(runquery.ScheduleHeldUp, "held up", runquery.ScheduleDeadLettered, "dead-lettered").Replace

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
+	"iter"
 	"slices"
 	"time"
 
@@ -14,21 +16,32 @@ type scheduleRow struct {
 	Name       string    `json:"name"`
 	ID         string    `json:"id"` // of the schedule's own run
 	State      string    `json:"state"`
+	Cron       string    `json:"cron,omitempty"` // Cron and Zone are set only for a schedule of cron.Register
+	Zone       string    `json:"zone,omitempty"`
 	Next       time.Time `json:"next,omitzero"`
 	Error      string    `json:"error,omitempty"`
 	WaitsFor   string    `json:"waits_for,omitempty"` // the unfinished run that it waits or skips for
 	LastRun    string    `json:"last_run,omitempty"`
 	LastStatus string    `json:"last_status,omitempty"`
 
-	isProblem bool
-	dueAt     time.Time
+	isProblem, isEditable bool
+	dueAt                 time.Time
 }
 
-// readSchedules returns the schedules of the queue by name, without their last runs.
-func (x *executionBackend) readSchedules(ctx context.Context) (rows []scheduleRow, _ error) {
+func (s scheduleRow) itemID() string { return s.ID }
+
+// readSchedules returns the schedules of Workflow.Schedule by name, without their last runs.
+func (x *executionBackend) readSchedules(ctx context.Context) ([]scheduleRow, error) {
 	all, err := x.runQueries().CheckSchedules(ctx, x.app.now())
+	return toScheduleRows(all), err
+}
+
+func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 	for _, s := range all {
 		row := scheduleRow{Name: s.Name, ID: s.ID, State: s.State, Next: s.Next, isProblem: s.IsProblem, dueAt: s.DueAt()}
+		if row.isEditable = s.IsEditable(); s.Spec.Cron != "" {
+			row.Cron, row.Zone = s.Spec.Cron, cmp.Or(s.Spec.Zone, "UTC")
+		}
 		switch s.State {
 		case runquery.ScheduleDamaged:
 			row.Error = s.Err.Error()
@@ -41,7 +54,34 @@ func (x *executionBackend) readSchedules(ctx context.Context) (rows []scheduleRo
 		}
 		rows = append(rows, row)
 	}
-	return rows, err
+	return rows
+}
+
+// listSchedules yields fixed, and then the schedules of cron.Register, which it reads in pages. It adds the last run of each.
+func (x *executionBackend) listSchedules(ctx context.Context, fixed []scheduleRow) iter.Seq2[scheduleRow, error] {
+	const pageSize = 100
+	return func(yield func(scheduleRow, error) bool) {
+		for rows, after, hasMore := fixed, "", true; ; hasMore = after != "" {
+			for _, row := range rows {
+				latest, err := x.runQueries().LatestRuns(ctx, row.Name, 1)
+				if len(latest) > 0 {
+					row.LastRun, row.LastStatus = latest[0].ID, latest[0].Status
+				}
+				if !yield(row, err) {
+					return
+				}
+			}
+			if !hasMore {
+				return
+			}
+			page, next, err := x.runQueries().CheckEditableSchedules(ctx, x.app.now(), after, pageSize)
+			if err != nil {
+				yield(scheduleRow{}, err)
+				return
+			}
+			rows, after = toScheduleRows(page), next
+		}
+	}
 }
 
 // diagnose says why a schedule starts no runs, and how to fix that.
@@ -49,8 +89,12 @@ func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
 	name, level := "schedule "+shellQuoteID(s.Name), badOrNote(s.isProblem)
 	switch s.State {
 	case runquery.ScheduleDamaged:
+		recreate := " and restart an engine"
+		if s.isEditable {
+			recreate = " and set the schedule again"
+		}
 		return level, name + " is damaged, and starts no runs: " + summarizeError(s.Error),
-			"run " + a.suggest("repair -yes", s.ID) + "; if that fails, run " + a.suggest("delete -yes", s.ID) + " and restart an engine"
+			"run " + a.suggest("repair -yes", s.ID) + "; if that fails, run " + a.suggest("delete -yes", s.ID) + recreate
 	case runquery.ScheduleStopped:
 		return level, name + " was cancelled or terminated, and starts no runs",
 			"run " + a.suggest("schedules restart -yes", s.Name) + ", or if the application no longer has it, " + a.suggest("delete -yes", s.ID)
@@ -73,46 +117,46 @@ func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
 	return severityOK, "", ""
 }
 
-func schedulesCommand(*flag.FlagSet) commandFunc {
+func schedulesCommand(flags *flag.FlagSet) commandFunc {
+	limit := addLimitFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
 		x, err := a.openExecutions(ctx)
 		if err != nil {
 			return err
 		}
-		rows, err := x.readSchedules(ctx)
+		fixed, err := x.readSchedules(ctx)
 		if err != nil {
 			return err
 		}
-		for i := range rows {
-			latest, err := x.runQueries().LatestRuns(ctx, rows[i].Name, 1)
-			if err != nil {
-				return err
-			}
-			if len(latest) > 0 {
-				rows[i].LastRun, rows[i].LastStatus = latest[0].ID, latest[0].Status
-			}
+		if _, given := a.line.given["limit"]; !given && !a.line.isSet("ids") && !a.jsonOutput { // earlier releases print all of fixed
+			*limit = len(fixed) + defaultRowLimit
 		}
-		return a.printSchedules(rows)
+		return a.printSchedules(x.listSchedules(ctx, fixed), *limit)
 	}
 }
 
-func (a *app) printSchedules(rows []scheduleRow) error {
-	t := a.newTableWriter([]string{"NAME", "STATE", "NEXT", "LAST RUN"})
-	err := printItems(a, 0, "the queue has no schedules; an engine stores its own when it runs", withoutErrors(rows), func(s scheduleRow) {
-		next, last := "-", "-"
+func (a *app) printSchedules(rows iter.Seq2[scheduleRow, error], limit int) error {
+	t := a.newTableWriter([]string{"NAME", "STATE", "NEXT", "LAST RUN", "CRON"})
+	var advice []string
+	err := printItems(a, limit, "the queue has no schedules; an engine stores its own when it runs", rows, func(s scheduleRow) {
+		next, last, spec := "-", "-", "-"
 		if !s.Next.IsZero() {
 			next = formatTime(s.Next)
 		}
 		if s.LastRun != "" {
 			last = escapeLine(s.LastStatus) + " " + shellQuoteID(s.LastRun)
 		}
-		t.addRow([]string{shellQuoteID(s.Name), s.State, next, last})
+		if s.Cron != "" {
+			spec = escapeLine(s.Cron + " (" + s.Zone + ")")
+		}
+		t.addRow([]string{shellQuoteID(s.Name), s.State, next, last, spec})
+		if level, problem, fix := s.diagnose(a); level != severityOK {
+			advice = append(advice, problem+"; "+fix)
+		}
 	})
 	_ = t.Flush() // the command ignores write errors in all text output
-	for _, s := range rows {
-		if level, problem, fix := s.diagnose(a); level != severityOK && !a.jsonOutput {
-			a.logf("%s; %s", problem, fix)
-		}
+	for _, line := range advice {
+		a.logf("%s", line)
 	}
 	return err
 }

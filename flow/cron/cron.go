@@ -1,4 +1,5 @@
-// Package cron turns a cron expression into the function next that flow's Workflow.Schedule takes.
+// Package cron starts workflow runs by cron expressions. Register adds schedules that can change at run time, such as one for each
+// customer. For a schedule that is fixed in the code, Parse returns the function next that flow's Workflow.Schedule takes.
 //
 // It is a separate package so that only its users build its parser, github.com/robfig/cron.
 package cron
@@ -13,8 +14,6 @@ import (
 	"time"
 
 	robfig "github.com/robfig/cron/v3"
-
-	"github.com/execstore/mongostore"
 )
 
 // Parse returns a function that returns the first time after its argument at which spec matches the clock in loc. The
@@ -38,16 +37,20 @@ import (
 func Parse(spec string, loc *time.Location) (next func(time.Time) time.Time, err error) {
 	parsed, err := parseSpec(spec)
 	if err != nil {
-		return nil, &mongostore.ValidationError{Field: "spec", Reason: err.Error()}
+		return nil, invalid("spec", err.Error())
 	}
 	if loc == nil {
-		return nil, &mongostore.ValidationError{Field: "loc", Reason: "must not be nil"}
+		return nil, invalid("loc", "must not be nil")
 	}
+	return newNextFunc(parsed, loc), nil
+}
+
+func newNextFunc(parsed *robfig.SpecSchedule, loc *time.Location) func(time.Time) time.Time {
 	s := schedule{parsed, loc}
 	if everyHour := uint64(1<<24 - 1); parsed.Hour&everyHour == everyHour {
-		return s.nextInRealTime, nil
+		return s.nextInRealTime
 	}
-	return s.nextAtFixedHours, nil
+	return s.nextAtFixedHours
 }
 
 const maxSpecBytes = 1024
@@ -78,9 +81,9 @@ func normalize(fields []string) (string, error) {
 	spec := strings.Join(fields, " ")
 	switch {
 	case strings.HasPrefix(spec, "TZ="), strings.HasPrefix(spec, "CRON_TZ="):
-		return "", errors.New("must not name a time zone; pass it as loc")
+		return "", errors.New("must not name a time zone; pass the zone separately")
 	case strings.HasPrefix(spec, "@every"):
-		return "", errors.New("@every is not supported; for a fixed interval, write a function that adds it to its argument")
+		return "", errors.New("@every is not supported; for a fixed interval, use a step as in */15, or give Workflow.Schedule your own function")
 	case strings.HasPrefix(spec, "@"):
 		return spec, nil
 	case len(fields) != len(fieldFormats):

@@ -71,7 +71,7 @@ func TestInvalidArguments(t *testing.T) {
 	t.Parallel()
 	for reason, specs := range map[string][]string{
 		"must have 5 fields":   {"", " ", "* * * *", "0 * * * * *", "daily"},
-		"pass it as loc":       {"TZ=0", "CRON_TZ=", " TZ=UTC * * * * *", "CRON_TZ=Europe/Berlin @daily"},
+		"zone separately":      {"TZ=0", "CRON_TZ=", " TZ=UTC * * * * *", "CRON_TZ=Europe/Berlin @daily"},
 		"fixed interval":       {"@every 1h", "@every"},
 		"unrecognized":         {"@", "@reboot", "@daily 5"},
 		"never matches":        {"0 0 30 2 *", "* * 31 apr,jun ?"},

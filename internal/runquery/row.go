@@ -85,7 +85,9 @@ type Row struct {
 func (r Row) IsFinished() bool { return runformat.IsFinished(r.Status) }
 
 // IsSchedule reports whether this is the internal run that holds a schedule's state, as opposed to a run of a workflow.
-func (r Row) IsSchedule() bool { return runformat.IsSchedule(r.ID, r.DefinitionID) }
+func (r Row) IsSchedule() bool {
+	return runformat.IsSchedule(r.ID, r.DefinitionID) || runformat.IsCron(r.ID, r.DefinitionID)
+}
 
 // Difference returns the mismatch with the deployed code that blocks a strict run, or the zero value.
 func (r Row) Difference() causes.Difference {

@@ -38,12 +38,17 @@ type CheckedSchedule struct {
 	WaitsFor string
 }
 
-// CheckSchedules returns all schedules with their states, sorted by name. It reads up to two runs per schedule, to see if one holds it up.
-func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) (all []CheckedSchedule, _ error) {
+// CheckSchedules is like Schedules, and adds their states.
+func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) ([]CheckedSchedule, error) {
 	schedules, err := q.Schedules(ctx)
 	if err != nil {
 		return nil, err
 	}
+	return q.checkSchedules(ctx, now, schedules)
+}
+
+// checkSchedules reads up to two runs per schedule, to see if one holds it up.
+func (q *Queue) checkSchedules(ctx context.Context, now time.Time, schedules []Schedule) (all []CheckedSchedule, _ error) {
 	var ids []string
 	for _, s := range schedules {
 		if s.awaitedRunID != "" {

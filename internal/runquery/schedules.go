@@ -20,8 +20,9 @@ import (
 type Schedule struct {
 	Row
 	Name string
-	Last time.Time // the latest scheduled time that was handled, or the schedule's start if there is none yet
-	Next time.Time // the next scheduled time, or zero if none is stored or the schedule is stopped
+	Spec runformat.CronSpec // zero unless IsEditable
+	Last time.Time          // the latest scheduled time that was handled, or the schedule's start if there is none yet
+	Next time.Time          // the next scheduled time, or zero if none is stored or the schedule is stopped
 
 	awaitedRunID       string // the ID of the previous run, while the schedule waits for it to finish
 	lastUnskippedRunID string // the ID of the latest run that the option SkipOverlap did not skip; empty unless it was scheduled before Last
@@ -30,7 +31,7 @@ type Schedule struct {
 // IsStopped reports whether the schedule was cancelled or terminated.
 func (s Schedule) IsStopped() bool { return s.Err == nil && s.IsFinished() }
 
-// Schedules returns all schedules of the queue, sorted by name. It reads one small document for each.
+// Schedules returns all schedules of Workflow.Schedule in the queue, sorted by name. It reads one small document for each.
 func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
 	names, err := q.distinctDefinitionIDs(ctx)
 	if err != nil {
@@ -48,14 +49,15 @@ func (q *Queue) ScheduleIDs(ctx context.Context, runIDs []string) (ids []string,
 	return ids, err
 }
 
+var scheduleProjection = append(
+	slices.DeleteFunc(slices.Clone(rowProjection), func(e bson.E) bool { return e.Key == "data" }), bson.E{Key: "data", Value: 1})
+
 func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Schedule, _ error) {
 	ids := slices.DeleteFunc(slices.Clone(workflows), func(name string) bool { return !strings.HasPrefix(name, runformat.SchedulePrefix) })
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	fields := slices.DeleteFunc(slices.Clone(rowProjection), func(e bson.E) bool { return e.Key == "data" })
-	query := document.Query{Filter: document.AnyID(ids), Fields: append(fields, bson.E{Key: "data", Value: 1}), Sort: document.OnlyID}
-	docs, err := q.findRuns(ctx, query)
+	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: scheduleProjection, Sort: document.OnlyID})
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
 		if ok && s.Err != nil { // a damaged run may belong to a workflow that is named like a schedule; a real schedule has only one own run
@@ -78,14 +80,10 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 	if rawbson.String(doc.Lookup("definition_id")) != r.ID || rawbson.String(doc.Lookup("status")) == runformat.Done {
 		return s, false
 	}
-	var state runformat.State
-	err := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &state)
 	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.SchedulePrefix)}
-	if s.Last, ok = runformat.LastScheduledTime(state.Input); !ok && err == nil {
+	state, isWhole := s.decodeState(doc)
+	if s.Last, ok = runformat.LastScheduledTime(state.Input); !ok && isWhole {
 		return s, false
-	}
-	if s.Err == nil && err != nil {
-		s.Err = &mongostore.DamagedError{ExecutionID: r.ID, Field: "data", Reason: err.Error()}
 	}
 	if s.Err != nil {
 		return s, true
@@ -101,6 +99,15 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 		}
 	}
 	return s, true
+}
+
+// decodeState decodes the snapshot in doc. If that fails, it makes sure that s.Err is set.
+func (s *Schedule) decodeState(doc bson.Raw) (state runformat.State, isWhole bool) {
+	err := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &state)
+	if s.Err == nil && err != nil {
+		s.Err = &mongostore.DamagedError{ExecutionID: s.ID, Field: "data", Reason: err.Error()}
+	}
+	return state, err == nil
 }
 
 // ScheduledTime parses the time in a run ID such as "daily@2026-01-02T00:00:00Z". ok is false if id is not a run ID of this schedule.

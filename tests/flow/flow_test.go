@@ -1,7 +1,7 @@
 // Package flow_test has the black-box tests of package flow. Read the test in this file first; main_test.go has the fixture.
 // The name of every other file begins with its group:
 //
-//   - step: errors, retries, interceptors, transactions and pipelined checkpoints
+//   - step: errors, codes, retries, interceptors, transactions and pipelined checkpoints
 //   - signal, wait: signals; timers, Select and the cost of waiting runs
 //   - parallel, map, child: Parallel and ForEach; Map; child runs
 //   - cancel: Cancel, Terminate, deadlines, interruptible steps and compensation
@@ -10,7 +10,7 @@
 //   - action, payment: actions and their undos; steps with IgnoreCancel that a deploy hides
 //   - state, request: SetState; Ask and Answer
 //   - rewind, resolve, repair: Rewind; ResolveStep; crashes, sizes and codecs of both
-//   - stream, limits, schedule, retention: the features with those names
+//   - stream, limits, schedule, cron, retention: the features with those names
 //   - lease: lost leases, crashes, stalled engines and commits that take the lease
 //   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown
 //   - storage: the stored format, codecs, numbers and size limits

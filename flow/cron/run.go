@@ -1,0 +1,112 @@
+package cron
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// execute is the workflow function of a schedule's own run. Each generation starts the run that its input names, waits for the next time or
+// an edit, and continues as new. The calls "step start" and "select next" are stored, so later releases must keep them.
+func (s *Schedules) execute(c *flow.Context, input json.RawMessage) (json.RawMessage, error) {
+	state, ok := runformat.ParseCronState(input)
+	if !ok {
+		s.support.BlockIf(c, errors.New("the input is not that of a schedule; terminate this run, and call Schedules.Set"))
+	}
+	if isDeleted := state.Cron == "" && !state.After.IsZero(); isDeleted {
+		return nil, nil
+	}
+	if !state.Due.IsZero() {
+		id := strings.TrimPrefix(c.RunID(), s.ownRunID(""))
+		hasStarted, err := s.support.Step(c, "start", func(ctx context.Context) (bool, error) { return s.startUnlessOverlapping(ctx, id, state) })
+		if errors.Is(err, flow.ErrCancelled) { // any other error comes from an operator, who has resolved the step to skip its time
+			return nil, err
+		}
+		if hasStarted {
+			state.LastRun = state.Due
+		}
+	}
+	if err := s.support.AwaitSignal(c, "next", runformat.CronSignal, state.Next); err != nil {
+		return nil, err
+	}
+	// The result of advance needs no checkpoint: it has no effect until ContinueAsNew has stored it.
+	err := s.support.TakeSignals(c, func(unread []runformat.Signal, readAt time.Time) int {
+		taken, err := advance(&state, unread, readAt)
+		s.support.BlockIf(c, err)
+		return taken
+	})
+	if err != nil {
+		return nil, err
+	}
+	return nil, flow.ContinueAsNew(toJSON(state))
+}
+
+// startUnlessOverlapping may be repeated, because the run's ID contains its time.
+func (s *Schedules) startUnlessOverlapping(ctx context.Context, id string, state runformat.CronState) (hasStarted bool, _ error) {
+	if state.SkipOverlap && !state.LastRun.IsZero() {
+		var previous struct{ mongostore.Header }
+		switch err := s.engine.Store().Load(ctx, s.scheduledRunID(id, state.LastRun), &previous); {
+		case errors.Is(err, mongostore.ErrNotFound):
+		case err != nil:
+			return false, err
+		case !runformat.IsFinished(previous.Status):
+			s.support.Logger().Warn("flow: a scheduled time is skipped because the previous run has not finished",
+				"run", s.ownRunID(id), "time", state.Due, "previous", previous.ID)
+			return false, nil
+		}
+	}
+	return true, s.startRun(ctx, id, state.Due)
+}
+
+// advance applies the edits in signals until it meets a time that needs a run, which becomes s.Due. It returns the number of signals that
+// it has applied. signals must have all edits that were stored before now.
+func advance(s *runformat.CronState, signals []runformat.Signal, now time.Time) (taken int, _ error) {
+	s.Due = time.Time{}
+	for i, signal := range signals {
+		spec, isEdit := runformat.ParseCronEdit(signal)
+		if !isEdit || spec == s.CronSpec { // as an edit, the same spec would give a further missed time a run
+			continue
+		}
+		if isDue(s, signal.At) {
+			return i, chooseLatestTime(s, signal.At)
+		}
+		if err := applyEdit(s, spec, signal.At); err != nil {
+			return i, err
+		}
+	}
+	if isDue(s, now) {
+		return len(signals), chooseLatestTime(s, now)
+	}
+	return len(signals), nil
+}
+
+func isDue(s *runformat.CronState, at time.Time) bool { return s.Cron != "" && !s.Next.After(at) }
+
+// applyEdit never moves s.After back. An edit from a slow transaction or clock could otherwise add runs before one that has started.
+func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) error {
+	s.CronSpec, s.After = spec, later(s.After, at).UTC()
+	if spec.Cron == "" { // forget the last run, as the schedule does if its own run finishes before the next edit
+		s.Next, s.LastRun = time.Time{}, time.Time{}
+		return nil
+	}
+	next, err := Spec(spec).parse()
+	if err == nil {
+		s.Next = next(s.After).UTC()
+	}
+	return err
+}
+
+// chooseLatestTime makes the latest time up to limit due, and skips the earlier ones.
+func chooseLatestTime(s *runformat.CronState, limit time.Time) error {
+	next, err := Spec(s.CronSpec).parse()
+	for err == nil && isDue(s, limit) {
+		s.Due, s.After, s.Next = s.Next, s.Next, next(s.Next).UTC()
+	}
+	return err
+}

@@ -1,0 +1,79 @@
+package flow
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// cronSupport implements hook.CronSupport.
+type cronSupport struct{ engine *Engine }
+
+// Logger returns Config.Logger. It is not rate-limited, so that no skipped run goes unreported.
+func (s cronSupport) Logger() *slog.Logger { return s.engine.cfg.Logger }
+
+// HasWorkflow reports whether w is a *Workflow of this engine.
+func (s cronSupport) HasWorkflow(w any) bool {
+	registered, ok := w.(interface{ isOf(*Engine) bool })
+	return ok && registered.isOf(s.engine)
+}
+
+func (w *Workflow[In, Out]) isOf(e *Engine) bool { return w != nil && w.engine == e }
+
+// Step is a step to which Options.Step, Options.Interceptor and Config.Codec do not apply. Those are meant for the user's steps: a default
+// MaxAttempts would lose a scheduled run, and a default Ticket would use up the user's quota.
+func (cronSupport) Step(c *Context, name string, fn func(context.Context) (bool, error)) (bool, error) {
+	c.beginCall()
+	defer c.endCall()
+	cp, err := c.replayOrExecuteStep(&step{name: name, role: runformat.PlainRole, isInternal: true,
+		fn: func(ctx context.Context) (payload, error) {
+			ok, err := fn(ctx)
+			return payload{JSON: strconv.FormatBool(ok)}, err
+		}})
+	return cp.Data.JSON == "true", err
+}
+
+// AwaitSignal is like SelectUntil, but ends at once if the signal is unread when the call is first reached. SelectUntil would ignore a
+// signal from a clock that is far ahead in every generation. The only error is ErrCancelled.
+func (cronSupport) AwaitSignal(c *Context, name, signal string, until time.Time) error {
+	c.beginCall()
+	defer c.endCall()
+	w := c.newTimedWait(runformat.SelectKind.Call(name), 0)
+	w.deadline = c.validateDeadline("cron", until)
+	if _, err := c.selectSource(name, w, []Source{OnSignal[json.RawMessage](signal)}); !errors.Is(err, ErrTimeout) {
+		return err
+	}
+	return nil
+}
+
+// TakeSignals passes take the unread signals, which include all that were stored before readAt. The function must return ContinueAsNew
+// next. Its commit removes the taken signals, so each is either unread or part of the input, and no checkpoint is needed.
+// Returns ErrCancelled if the run is cancelled.
+func (cronSupport) TakeSignals(c *Context, take func(unread []signal, readAt time.Time) (taken int)) error {
+	a := c.activation
+	if a.dryRuns.isActive() {
+		return nil
+	}
+	r, readAt := a.view.latestWithTime()
+	if r.Cancel {
+		return ErrCancelled
+	}
+	unread, now := slices.Clone(r.Signals), a.now()
+	for i := range unread { // otherwise a sender whose clock is a year ahead would silence the schedule for a year
+		unread[i].At = wait.EarlierDeadline(unread[i].At, now)
+	}
+	if taken := take(unread, readAt); taken > 0 {
+		a.locked(func() { a.signals.lastTaken = unread[taken-1].Number })
+	}
+	return nil
+}
+
+// BlockIf blocks the run if err is not nil.
+func (cronSupport) BlockIf(c *Context, err error) { c.blockIfInvalid("cron", err) }

@@ -1,0 +1,84 @@
+package runformat
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+)
+
+// This file defines the run that holds a schedule of cron.Register. See docs/storage-format.md#editable-schedules.
+
+const (
+	// CronPrefix begins the run's workflow, "cron NAME", and its ID, "cron NAME/ID".
+	CronPrefix = "cron "
+	// CronSignal is the name of the signals that carry a CronEdit.
+	CronSignal = "edit"
+	// CronFormat is the value of CronState.Format.
+	CronFormat = 1
+)
+
+// IsCron reports whether a run with this ID and workflow is named like that of a schedule of cron.Register.
+func IsCron(id, workflow string) bool {
+	return strings.HasPrefix(workflow, CronPrefix) && strings.HasPrefix(id, workflow+"/")
+}
+
+// CronSpec has the fields of cron.Spec. The zero value means that there is no schedule.
+type CronSpec struct {
+	Cron        string `json:"cron,omitempty"`
+	Zone        string `json:"zone,omitempty"`
+	SkipOverlap bool   `json:"skip_overlap,omitempty"`
+}
+
+// CronEdit is a call of Set, or of Delete.
+type CronEdit struct {
+	CronSpec
+	Delete bool `json:"delete,omitempty"`
+}
+
+// CronState is the input of each generation.
+type CronState struct {
+	Format int `json:"cron_format"` // tells the run from that of a workflow with a similar name
+	CronSpec
+	After   time.Time `json:"after,omitzero"`    // the times up to this one are handled; zero before the first edit
+	Next    time.Time `json:"next,omitzero"`     // stored, so that engines with different time zone data agree on it
+	Due     time.Time `json:"due,omitzero"`      // this generation starts the run for this time
+	LastRun time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
+}
+
+// ParseCronState decodes the input of a schedule's run. ok is false for any other input.
+func ParseCronState(input []byte) (s CronState, ok bool) {
+	err := json.Unmarshal(input, &s)
+	return s, err == nil && s.Format == CronFormat
+}
+
+// ParseCronEdit returns the spec that a signal sets. ok is false if the signal is no edit, for example because an operator has sent it.
+func ParseCronEdit(s Signal) (_ CronSpec, ok bool) {
+	var edit CronEdit
+	if s.Name != CronSignal || json.Unmarshal([]byte(s.Payload.JSON), &edit) != nil {
+		return CronSpec{}, false
+	}
+	if edit.Delete {
+		return CronSpec{}, true
+	}
+	return edit.CronSpec, edit.Cron != ""
+}
+
+// CurrentCron returns the state of a schedule's run with the spec of its latest edit. If no engine has applied that edit yet, Next is
+// zero. The spec is zero if the schedule is deleted or cancelled, or if the run is no schedule.
+func (s *State) CurrentCron(status string) CronState {
+	state, ok := ParseCronState([]byte(s.Input.JSON))
+	if !ok || IsFinished(status) {
+		return CronState{}
+	}
+	isCancelled := s.Cancel
+	if isCancelled {
+		state = CronState{}
+	}
+	for _, signal := range s.Signals {
+		isCancelled = isCancelled && (!signal.Starts || !signal.AfterCancel) // such a signal makes the run start over
+		if spec, ok := ParseCronEdit(signal); ok && !isCancelled && spec != state.CronSpec {
+			state.CronSpec, state.Next = spec, time.Time{}
+		}
+	}
+	return state
+}
