@@ -64,7 +64,8 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	var oldestFirst []runformat.Ticket
 	for _, t := range slices.SortedFunc(slices.Values(tickets), compareOldestFirst) {
 		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // BSON forbids NUL in a key
-		t.Cost = 0 // tickets that differ only in cost share an index entry
+		// Tickets that differ only in cost share an index entry.
+		t.Cost = 0
 		if !t.IsWaiting() {
 			held = append(held, t.Limit)
 		} else if waiting[t.Ticket] = append(waiting[t.Ticket], t.ID); len(waiting[t.Ticket]) == 1 {

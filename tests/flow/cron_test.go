@@ -225,7 +225,9 @@ func TestCronIgnoresTheSettingsForTheUsersSteps(t *testing.T) {
 	withLimits(t, func(t *testing.T, f *fixture) {
 		opts := concurrencyOf(1)
 		opts.Step = flow.StepOptions{MaxAttempts: 1, Ticket: flow.Ticket{Limit: "l"}}
-		opts.Interceptor = func(context.Context, flow.StepInfo, func(context.Context) error) error { return errors.New("no tenant") }
+		opts.Interceptor = func(context.Context, flow.StepInfo, func(context.Context) error) error {
+			return errors.New("no tenant")
+		}
 		c := newCalendar(f, f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: stringCodec{}}, opts))
 		setConcurrency(f, c.e, -1)
 		working := c.options
