@@ -8,7 +8,8 @@
 //	curl localhost:8080/runs/1                        # the stage, the budget and the credits spent
 //	curl -X PUT localhost:8080/runs/1/budget -d credits=50 -d key=change-1
 //
-// With -d tenant=acme, a run waits while its tenant has too many others. With -d paying=true, it goes first at the model.
+// With -d tenant=acme, a run waits while its tenant has too many others, and its calls of the model wait while the tenant has used up
+// its tokens. The runs without a tenant share one quota of tokens. With -d paying=true, a run goes first at the model.
 // With -d timeout=10m, it is cancelled after that time.
 //
 // Begin reading at workflows.go. job.go keeps the state and the budget, and events.go streams a run to the web page in page/.
@@ -45,14 +46,20 @@ var (
 
 	tenantRuns = flag.Int("tenant-runs", 2, "maximum `number` of runs in progress per tenant, in all processes")
 	modelCalls = flag.Int("model-calls", 20, "maximum `number` of concurrent calls of the model, in all processes")
-	modelRate  = flag.Int("model-rate", 600, "maximum `number` of calls of the model in any period of -model-per")
-	modelPer   = flag.Duration("model-per", time.Minute, "period of -model-rate")
+
+	// A call begins while any tokens are left, so keep these below a provider's quota by the tokens of the largest call.
+	modelTokens  = flag.Int("model-tokens", 300_000, "`number` of tokens for all tenants together in any period of -model-per")
+	tenantTokens = flag.Int("tenant-tokens", 30_000, "`number` of tokens per tenant in any period of -model-per")
+	modelPer     = flag.Duration("model-per", time.Minute, "period of -model-tokens and -tenant-tokens")
 )
 
 func limits() map[string]flow.Limit {
 	return map[string]flow.Limit{
 		"tenants": {PerKey: flow.Quota{Concurrency: *tenantRuns}},
-		"model":   {Total: flow.Quota{Concurrency: *modelCalls, Rate: *modelRate, Per: *modelPer}},
+		"model": { // the rates count tokens, because usesModel sets each ticket's Cost
+			Total:  flow.Quota{Concurrency: *modelCalls, Rate: *modelTokens, Per: *modelPer},
+			PerKey: flow.Quota{Rate: *tenantTokens, Per: *modelPer},
+		},
 	}
 }
 

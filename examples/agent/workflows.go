@@ -89,13 +89,13 @@ func (w *workflows) research(c *flow.Context, req request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return w.use(c, "summarize", pages, usesModel(req))
+	return w.use(c, "summarize", pages, usesModel(req, pages))
 }
 
 func (w *workflows) write(c *flow.Context, t task) (string, error) {
 	return flow.Step(c, "draft", func(ctx context.Context) (string, error) {
 		return w.call(ctx, "draft", t.Notes, func(text string) error { return flow.Emit(ctx, update{Text: text}) })
-	}, usesModel(t.Request))
+	}, usesModel(t.Request, t.Notes))
 }
 
 func (w *workflows) digest(c *flow.Context, at time.Time) (string, error) {
@@ -116,8 +116,13 @@ var (
 	mustFinish = flow.StepOptions{Timeout: time.Minute, IgnoreCancel: true}
 )
 
-func usesModel(req request) flow.StepOptions {
+// usesModel makes each attempt wait for the model, and count its tokens against the rates of its tenant and of the whole service.
+func usesModel(req request, prompt string) flow.StepOptions {
 	opts := onlyReads
-	opts.Ticket = flow.Ticket{Limit: "model", Key: req.Tenant, Priority: req.Priority}
+	opts.Ticket = flow.Ticket{Limit: "model", Key: req.Tenant, Priority: req.Priority, Cost: estimateTokens(prompt)}
 	return opts
 }
+
+// estimateTokens allows four bytes of the prompt per token, and 500 tokens for the reply. A cost is fixed before the call, and
+// nothing is refunded, so a real service adds the maximum length that it sets for the reply.
+func estimateTokens(prompt string) int { return len(prompt)/4 + 500 }

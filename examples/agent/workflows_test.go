@@ -78,6 +78,25 @@ func TestTenantsAreLimitedAndPayingOnesGoFirst(t *testing.T) {
 	require.Equal(t, 2, strings.Count(calls.String(), "draft a"), "a run keeps its slot while it waits for approval")
 }
 
+func TestTenantWaitsOnceItHasUsedUpItsTokens(t *testing.T) {
+	t.Parallel()
+	var calls mongotest.LogBuffer
+	s := newService(t, func(_ context.Context, tool, in string, _ func(string) error) (string, error) {
+		_, err := calls.Write([]byte(tool + " " + in[:1] + "\n"))
+		return in, err
+	})
+	s.mustPut("/runs/a/start?tenant=a&question=" + strings.Repeat("a", 4**tenantTokens))
+	s.mustPut("/runs/b/start?tenant=b&question=b")
+
+	s.clock.RunFor(t, *modelPer-time.Second, s.Engine)
+	require.Contains(t, calls.String(), "summarize a", "a prompt may exceed the whole quota")
+	require.NotContains(t, calls.String(), "draft a")
+	require.Contains(t, calls.String(), "draft b", "another tenant has its own tokens")
+
+	s.clock.RunFor(t, time.Second+*modelPer/16, s.Engine) // tokens count for slightly longer than the period
+	require.Contains(t, calls.String(), "draft a")
+}
+
 func TestCancelAndDeadlineEndTheCallInProgress(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ tool, outcome string }{{"search", "cancelled"}, {"summarize", "timed out"}, {"draft", "timed out"}} {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore/examples/internal/harness"
+	"github.com/execstore/mongostore/flow"
 )
 
 func runChecks(s *finalState, cfg config) []harness.Check {
@@ -12,6 +13,7 @@ func runChecks(s *finalState, cfg config) []harness.Check {
 	return []harness.Check{
 		checkResults(s), checkDigests(s), checkEffects(s), checkKills(s, cfg.kills), checkStreams(s),
 		checkTenants(s, cfg.tenantRuns), checkConcurrency(model, cfg.model.Concurrency), checkRate(model, cfg.model),
+		checkTenantTokens(model, len(s.results), flow.Quota{Rate: cfg.tenantTokens, Per: cfg.model.Per}),
 	}
 }
 

@@ -36,6 +36,8 @@ func (c modelCall) notBefore() time.Time {
 	return c.readyAt
 }
 
+func (c modelCall) receipt() time.Time { return c.received }
+
 // classifyModelCalls returns the calls of the model in the order of their receipt.
 func classifyModelCalls(s *finalState) (calls []modelCall) {
 	spans, lastByKey := spansByResult(s.calls), map[string]int{}
@@ -97,8 +99,7 @@ func checkConcurrency(calls []modelCall, quota int) harness.Check {
 	return c
 }
 
-// checkRate exempts the repeats that reused a slot. A rate counts the starts of steps, and the model receives each call some time
-// later. So a call counts against a period only if both its earliest possible start and its receipt are in that period.
+// checkRate checks the tokens of all tenants together. It exempts the repeats that reused a slot.
 func checkRate(all []modelCall, quota flow.Quota) harness.Check {
 	var calls []modelCall
 	repeats := map[repeatCause]int{}
@@ -107,37 +108,64 @@ func checkRate(all []modelCall, quota flow.Quota) harness.Check {
 			calls = append(calls, c)
 		}
 	}
-	receipt := func(c modelCall) time.Time { return c.received }
-	received, begun := peakInPeriod(calls, quota.Per, receipt), peakInPeriod(calls, quota.Per, modelCall.notBefore)
-	c := harness.Check{Summary: fmt.Sprintf("at most %s in any %v (quota %d)",
-		pluralize(received, "new model call"), quota.Per, quota.Rate)}
-	switch {
-	case begun > quota.Rate:
-		c.Failf("the model's rate was exceeded by at least %d", begun-quota.Rate)
-	case received > quota.Rate:
-		c.Summary += fmt.Sprintf("; the %d over the quota may have begun in an earlier period", received-quota.Rate)
-	}
+	c := checkTokens("all tenants", map[string][]modelCall{"the model": calls}, quota)
 	if n := len(all) - len(calls); n > 0 {
 		c.Summary += fmt.Sprintf("; repeats are exempt: %d in the whole demo (%d after a kill, %d after a lost lease), peak with them %d",
-			n, repeats[afterKill], repeats[afterLostLease], peakInPeriod(all, quota.Per, receipt))
+			n, repeats[afterKill], repeats[afterLostLease], peakInPeriod(all, quota.Per, modelCall.receipt))
 	}
 	return c
 }
 
-// peakInPeriod returns the most calls that one period contains, each from its start to its receipt. calls is in order of receipt.
+// checkTenantTokens exempts the same repeats as checkRate.
+func checkTenantTokens(all []modelCall, runs int, quota flow.Quota) harness.Check {
+	tenantOf, byTenant := map[effect]string{}, map[string][]modelCall{}
+	for i := range runs {
+		p := planRun(i)
+		for _, e := range p.modelCalls() {
+			tenantOf[e] = p.tenant
+		}
+	}
+	for _, c := range all {
+		if tenant := tenantOf[c.effect]; c.repeat == noRepeat {
+			byTenant[tenant] = append(byTenant[tenant], c)
+		}
+	}
+	return checkTokens("one tenant", byTenant, quota)
+}
+
+// checkTokens applies the quota to each group of calls. A rate counts the starts of steps, and the model receives each call some time
+// later. So a call counts against a period only if both its earliest possible start and its receipt are in that period.
+func checkTokens(subject string, groups map[string][]modelCall, quota flow.Quota) (c harness.Check) {
+	received, begun := 0, 0
+	for name, calls := range groups {
+		n := peakInPeriod(calls, quota.Per, modelCall.notBefore)
+		if n >= quota.Rate {
+			c.Failf("the rate of %s was exceeded by a whole call and at least %d more tokens", name, n-quota.Rate)
+		}
+		received, begun = max(received, peakInPeriod(calls, quota.Per, modelCall.receipt)), max(begun, n)
+	}
+	c.Summary = fmt.Sprintf("at most %d tokens plus one call for %s in any %v (quota %d)", received, subject, quota.Per, quota.Rate)
+	if received >= quota.Rate && begun < quota.Rate {
+		c.Summary += "; the calls over the quota may have begun in an earlier period"
+	}
+	return c
+}
+
+// peakInPeriod returns the most tokens of the calls that one period contains, each from its start to its receipt. It leaves out the
+// period's largest call, because a call may begin while any of the rate is left. calls is in order of receipt.
 func peakInPeriod(calls []modelCall, period time.Duration, start func(modelCall) time.Time) (peak int) {
 	firstAt := func(t time.Time) int {
 		i, _ := slices.BinarySearchFunc(calls, t, func(c modelCall, t time.Time) int { return c.received.Compare(t) })
 		return i
 	}
 	for _, first := range calls {
-		from, n := start(first), 0
+		from, sum, largest := start(first), 0, 0
 		for _, c := range calls[firstAt(from):firstAt(from.Add(period))] {
 			if !start(c).Before(from) {
-				n++
+				sum, largest = sum+c.tokens(), max(largest, c.tokens())
 			}
 		}
-		peak = max(peak, n)
+		peak = max(peak, sum-largest)
 	}
 	return peak
 }

@@ -66,19 +66,40 @@ func TestRateCheck(t *testing.T) {
 		passes bool
 		want   string
 	}{
-		"NextPeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3010, 3020)}, true, "at most 1 new model call in any 3s (quota 1)\n"},
-		"SamePeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3009, 3020)}, false, "exceeded by at least 1"},
-		"NeverQueued": {[]call{input, c("a", "1", 5, 10, 20), neverQueued}, false, "exceeded by at least 1"},
-		"Delayed":     {[]call{c("a", "1", 0, 2900, 2950), c("b", "1", 2950, 3010, 3020)}, true, "the 1 over the quota may have begun"},
+		"NextPeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3010, 3020)}, true, "for all tenants in any 3s (quota 500)\n"},
+		"SamePeriod":  {[]call{c("a", "1", 10, 10, 20), c("b", "1", 3000, 3009, 3020)}, false, "exceeded by a whole call"},
+		"NeverQueued": {[]call{input, c("a", "1", 5, 10, 20), neverQueued}, false, "exceeded by a whole call"},
+		"Delayed":     {[]call{c("a", "1", 0, 2900, 2950), c("b", "1", 2950, 3010, 3020)}, true, "over the quota may have begun"},
 		"AfterKill":   {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 1900, 2000)}, true, "exempt: 1 in the whole demo (1 after a kill, 0"},
-		"LostLease":   {[]call{c("a", "1", 0, 10, 20), c("a", "2", 0, 1000, 1100)}, true, "1 after a lost lease), peak with them 2"},
-		"BeforeKill":  {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 400, 450)}, false, "exceeded by at least 1"},
-		"NewSlot":     {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 2400, 2500, 2600)}, false, "exceeded by at least 1"},
-		"OtherStep":   {[]call{c("a", "killed", 0, 10, 20), c("b", "2", 0, 2500, 2600)}, false, "exceeded by at least 1"},
+		"LostLease":   {[]call{c("a", "1", 0, 10, 20), c("a", "2", 0, 1000, 1100)}, true, "1 after a lost lease), peak with them 500"},
+		"BeforeKill":  {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 0, 400, 450)}, false, "exceeded by a whole call"},
+		"NewSlot":     {[]call{c("a", "killed", 0, 10, 20), c("a", "2", 2400, 2500, 2600)}, false, "exceeded by a whole call"},
+		"OtherStep":   {[]call{c("a", "killed", 0, 10, 20), c("b", "2", 0, 2500, 2600)}, false, "exceeded by a whole call"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			requireCheck(t, checkRate(classified(tt.calls), flow.Quota{Rate: 1, Per: 3 * time.Second}), tt.passes, tt.want)
+			requireCheck(t, checkRate(classified(tt.calls), flow.Quota{Rate: 500, Per: 3 * time.Second}), tt.passes, tt.want)
+		})
+	}
+}
+
+func TestTenantTokensCheck(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		secondRun, rate int
+		passes          bool
+		want            string
+	}{
+		"OneTokenLeft": {1, 508, true, "at most 507 tokens plus one call for one tenant in any 3s (quota 508)\n"},
+		"NoneLeft":     {1, 507, false, "the rate of tenant-0 was exceeded by a whole call"},
+		"OtherTenant":  {maxUsers - 1, 507, true, "at most 0 tokens plus one call"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			calls := []call{draftCall("a", "1", 0, 10, 20), draftCall("b", "1", 0, 30, 40)}
+			calls[0].effect, calls[1].effect = planRun(0).draft, planRun(tt.secondRun).draft
+			quota := flow.Quota{Rate: tt.rate, Per: 3 * time.Second}
+			requireCheck(t, checkTenantTokens(classified(calls), maxUsers, quota), tt.passes, tt.want)
 		})
 	}
 }

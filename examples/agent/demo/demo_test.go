@@ -27,11 +27,12 @@ func TestDemo(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	cfg := config{uri: server.URI(), database: database, service: service, runs: 10, workers: 2, kills: 1, toolTime: 20 * time.Millisecond}
-	cfg.lease, cfg.tenantRuns, cfg.model = time.Second, 5, flow.Quota{Concurrency: 2, Rate: 8, Per: time.Second}
+	cfg.lease, cfg.tenantRuns, cfg.tenantTokens = time.Second, 5, 3_500
+	cfg.model = flow.Quota{Concurrency: 2, Rate: 4_000, Per: time.Second}
 
 	var out bytes.Buffer
 	require.NoError(t, runDemo(t.Context(), cfg, harness.NewPlainScreen(&out)), "%s", &out)
-	require.Equal(t, 8, strings.Count(out.String(), "\n  ok   "), "%s", &out)
+	require.Equal(t, 9, strings.Count(out.String(), "\n  ok   "), "%s", &out)
 	require.Contains(t, out.String(), "ok   10 runs finished")
 	require.Contains(t, out.String(), "ok   1 kill during")
 }
@@ -69,7 +70,8 @@ func TestChecksDetectFaults(t *testing.T) {
 				s.calls[i].isApplied = tools.log()[i].isApplied
 			}
 			var out bytes.Buffer
-			require.Equal(t, name == "None", harness.PrintChecks(&out, runChecks(s, config{kills: 1})), "%s", &out)
+			cfg := config{kills: 1, tenantTokens: 1, model: flow.Quota{Rate: 1}}
+			require.Equal(t, name == "None", harness.PrintChecks(&out, runChecks(s, cfg)), "%s", &out)
 			require.Contains(t, out.String(), tt.want)
 		})
 	}

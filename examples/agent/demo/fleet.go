@@ -56,8 +56,8 @@ func (f *fleet) startProcess() error {
 	name := strconv.Itoa(f.started)
 	cmd := exec.Command(f.cfg.service, "-listen", "127.0.0.1:0", "-database", f.cfg.database, "-tools", f.toolsURL+"/"+name,
 		"-lease", f.cfg.lease.String(), "-day", "2s", "-tenant-runs", strconv.Itoa(f.cfg.tenantRuns),
-		"-model-calls", strconv.Itoa(f.cfg.model.Concurrency), "-model-rate", strconv.Itoa(f.cfg.model.Rate),
-		"-model-per", f.cfg.model.Per.String())
+		"-model-calls", strconv.Itoa(f.cfg.model.Concurrency), "-model-tokens", strconv.Itoa(f.cfg.model.Rate),
+		"-tenant-tokens", strconv.Itoa(f.cfg.tenantTokens), "-model-per", f.cfg.model.Per.String())
 	cmd.Env = append(os.Environ(), "MONGODB_URI="+f.cfg.uri)
 	stdout, stdoutErr := cmd.StdoutPipe()
 	stderr, stderrErr := cmd.StderrPipe()

@@ -16,6 +16,9 @@ func (e effect) result() string { return e.tool + "(" + e.in + ")" }
 
 func (e effect) usesModel() bool { return e.tool == "summarize" || e.tool == "draft" }
 
+// tokens repeats the service's estimate for a call of the model.
+func (e effect) tokens() int { return len(e.in)/4 + 500 }
+
 // call is an entry in the tool server's log.
 type call struct {
 	effect
