@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -82,9 +83,11 @@ func run(ctx context.Context, uri, database, name string, quota flow.Quota) erro
 }
 
 func execute(ctx context.Context, engine *flow.Engine, set *limits.Set, command string) (err error) {
-	switch command {
+	switch verb, id, _ := strings.Cut(command, ":"); verb {
 	case "drain":
 		_, err = engine.Drain(ctx)
+	case "signal": // as in "signal:ID"
+		err = engine.Signal(ctx, id, "go", "now", "")
 	case "raise-total":
 		err = engine.SetQuota(ctx, "l", "", &flow.Quota{Concurrency: 100})
 	case "restore-total":
