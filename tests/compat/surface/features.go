@@ -19,7 +19,7 @@ var FeatureCommandLines = []string{
 	"show -json -flow streaming", "show -json -flow rejects", "show -json -flow times-out", "show -json -flow delayed",
 	"stream -json streaming", "stream -json -follow streamed", "stream -json delayed", "stream -json missing",
 	"schedules -json", "schedules -json -queue mail", "schedules restart -json cleanup", "schedules restart -json -yes cleanup",
-	"schedules restart -json -yes missing",
+	"schedules restart -json -yes missing", "schedules -json -limit 1", "schedules -ids",
 	"limits -json", "limits -json tenants", "limits -json missing", "limits -json -queue mail",
 	"limits set -json api -stop", "limits set -json -yes api -reset", "limits set -json -yes tenants -key acme -stop",
 	"limits set -json -yes tenants -concurrency unlimited -rate 5 -per 1m", "limits set -json -yes tenants -concurrency 0",

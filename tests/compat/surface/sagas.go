@@ -21,7 +21,7 @@ var SagaCommandLines = []string{
 	"resolve -json -yes undoing undo${SPACE}flight -error lost", "resolve -json -yes undoing undo${SPACE}flight",
 	"resolve -json -yes retrying step${SPACE}flight nonsense", "resolve -json -yes retrying step${SPACE}flight 7",
 	"resolve -json -yes resolved step${SPACE}tax 19", "resolve -json -yes resolved step${SPACE}tax 20",
-	"resolve -json -yes missing step${SPACE}tax",
+	"resolve -json -yes missing step${SPACE}tax", "resolve -json -yes missing step${SPACE}tax -error lost -code declined",
 	"rewind -json -yes kept step${SPACE}flight", "rewind -json -yes rewound step${SPACE}missing",
 	"rewind -json -yes rewound step${SPACE}charge -except step${SPACE}mail", "rewind -json -yes missing step${SPACE}tax",
 	"start -json -yes -rerun trip open null", "start -json -yes -rerun trip undone", "start -json -yes script open",
