@@ -112,6 +112,11 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	return st, pending <= limit, wrapDriverError("count dead letters", "", err)
 }
 
+// ActiveStats is a cheaper Stats for a queue of runs. It leaves out the runs that only wait for a later timer.
+func (q adminQueries) ActiveStats(ctx context.Context) (Stats, error) {
+	return q.countPendingAndDead(withoutSession(ctx), q.documentRules.CountActive(q.now()))
+}
+
 // limitPipelineToEarliestDue restricts an aggregation pipeline to the n executions that are due first.
 func limitPipelineToEarliestDue(n int, stages []bson.D) []bson.D {
 	limited := []bson.D{stages[0], {{Key: "$sort", Value: indexes.Ascending("due_at")}}, {{Key: "$limit", Value: n}}}

@@ -113,8 +113,11 @@ type Stats struct {
 // Stats counts pending work and dead letters, using Config.Clock. It reads only the executions that have
 // either, not the whole collection. It takes two round trips, so the counts are not an atomic snapshot.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
-	ctx = withoutSession(ctx)
-	st, err := s.runPendingStatsPipeline(ctx, s.documentRules.CountPending(s.now()))
+	return s.countPendingAndDead(withoutSession(ctx), s.documentRules.CountPending(s.now()))
+}
+
+func (s *Store) countPendingAndDead(ctx context.Context, countPending mongo.Pipeline) (Stats, error) {
+	st, err := s.runPendingStatsPipeline(ctx, countPending)
 	if err != nil {
 		return st, err
 	}

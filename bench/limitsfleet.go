@@ -50,6 +50,7 @@ type fleetConfig struct {
 	workers  int // of each engine; 0 means the default
 	limit    flow.Limit
 	strict   bool
+	clock    mongostore.Clock // nil means the system's clock
 	workflow func(c *flow.Context, input int) error
 
 	countsBytes bool // optional, so that monitoring replies does not slow the timed rows
@@ -89,7 +90,7 @@ func (f *fleet) addMember(config fleetConfig) (err error) {
 	if config.limit != (flow.Limit{}) {
 		opts.Limits = map[string]flow.Limit{limitName: config.limit}
 	}
-	if m.store, err = mongostore.New(m.client, mongostore.Config{Database: f.db.Name()}); err == nil {
+	if m.store, err = mongostore.New(m.client, mongostore.Config{Database: f.db.Name(), Clock: config.clock}); err == nil {
 		m.engine, err = flow.New(m.store, opts)
 	}
 	if err != nil {

@@ -21,7 +21,7 @@ func newRow(name, unit, measured, baseline string) row {
 func allBenchmarks() []benchmark {
 	return slices.Concat(
 		defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), limitBenchmarks(), streamBenchmarks(),
-		requestBenchmarks(), strictBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
+		requestBenchmarks(), strictBenchmarks(), scheduleBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
 	)
 }
 
@@ -147,6 +147,15 @@ func strictBenchmarks() (all []benchmark) {
 			newRow("strict/"+c.name+"/commands", "commands", "strict"+commandsSuffix, "default"+commandsSuffix)}})
 	}
 	return all
+}
+
+func scheduleBenchmarks() []benchmark {
+	return []benchmark{{run: measureSchedules, rows: []row{
+		newRow("schedules/idle", "commands", "large"+idleSuffix, "small"+idleSuffix),
+		newRow("schedules/idle/none", "commands", "large"+idleSuffix, "none"+idleSuffix),
+		newRow("schedules/due/commands", "commands", "large"+commandsSuffix, "small"+commandsSuffix),
+		newRow("schedules/due/speed", "runs/s", "large", "small"),
+		newRow("schedules/due/memory", "MB", "large"+memorySuffix, "small"+memorySuffix)}}}
 }
 
 func scalingBenchmarks() []benchmark {

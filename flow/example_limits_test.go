@@ -129,3 +129,32 @@ func ExampleEngine_LimitStats() {
 	}
 	// Output: reviews: 2 of 2 slots held, 1 waiting
 }
+
+// The second question takes more than the rest of the minute's tokens. It still starts, and the third one waits.
+func ExampleTicket_cost() {
+	ctx := context.Background()
+	clock := new(mongostoretest.Clock)
+	e, done := exampleEngineWithLimits(clock, map[string]flow.Limit{
+		"tokens": {PerKey: flow.Quota{Rate: 1000, Per: time.Minute}},
+	})
+	defer done()
+
+	chat := flow.Register(e, "chat", func(c *flow.Context, tenant string) (bool, error) {
+		for _, tokens := range []int{600, 700, 50} {
+			ask := func(context.Context) error { fmt.Println("asking with", tokens, "tokens"); return nil }
+			ticket := flow.Ticket{Limit: "tokens", Key: tenant, Cost: tokens}
+			if err := flow.Do(c, fmt.Sprint("ask ", tokens), ask, flow.StepOptions{Ticket: ticket}); err != nil {
+				return false, err
+			}
+		}
+		return true, nil
+	})
+
+	_, err := chat.Start(ctx, "chat-1", "acme")
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+	// Output:
+	// asking with 600 tokens
+	// asking with 700 tokens
+}

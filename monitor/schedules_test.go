@@ -3,6 +3,7 @@ package monitor_test
 import (
 	"errors"
 	"fmt"
+	"html"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/flow/cron"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -104,4 +106,32 @@ func TestSchedulesArePaginatedAndStayText(t *testing.T) {
 	require.Regexp(t, "Schedules 19.*First page", visibleText(t, pages, addressOfLink(t, first, "Next page")))
 	require.Contains(t, submit(t, pages, schedulesURL, formOfButton(t, first, "Restart")), "was restarted")
 	requireErrorPage(t, monitortest.Get(t, pages, schedulesURL+"&after=-1"), http.StatusBadRequest, "after")
+}
+
+func TestEditableSchedulesFollowTheOthersInPages(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := monitortest.NewRuns(t, nil)
+	w := flow.Register(runs.Engine, "w", waitForGo)
+	schedules := cron.Register(runs.Engine, "report", w, func(string, time.Time) (any, flow.StartOptions) { return nil, flow.StartOptions{} })
+	pages := monitor.New(runs.Engine.Store(), bulkOptions)
+	for i := range 21 {
+		spec := cron.Spec{Cron: "0 * * * *", Zone: "Europe/Berlin", SkipOverlap: true}
+		require.NoError(t, schedules.Set(t.Context(), fmt.Sprintf("<b>%02d%%3D\n", i), spec))
+	}
+	require.Contains(t, monitortest.Get(t, pages, "/").Body, "page=schedules", "the tab appears")
+	runs.Clock.RunFor(t, 2*time.Hour, runs.Engine)
+	w.Schedule("fixed", inAnHour, noScheduleInput)
+	runs.Drain(t)
+
+	require.Regexp(t, `fixed Active .*report/<b>00%3D\\n Held up Cron 0 \* \* \* \* Europe/Berlin Next time in .* UTC Last time .*`+
+		`:00:00 UTC WAITING.*report/<b>19`, visibleText(t, pages, schedulesURL))
+	first := monitortest.Get(t, pages, schedulesURL).Body
+	require.NotContains(t, first, "<b>00")
+	next := regexp.MustCompile(`href="(\?[^"]*after=cron[^"]*)"`).FindStringSubmatch(first)
+	second := visibleText(t, pages, "/"+html.UnescapeString(next[1]))
+	require.Contains(t, second, "report/<b>20")
+	require.NotRegexp(t, "fixed|<b>19", second)
+
+	require.NotContains(t, visibleText(t, pages, runListURL+"&prefix=cron&preview=cancel"), "cron report/", "a bulk action deletes no schedule")
 }

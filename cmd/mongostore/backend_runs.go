@@ -5,18 +5,22 @@ import (
 	"context"
 	"iter"
 
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
 // runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it waits for a timer.
 // The subcommands stats and stuck therefore report such runs separately.
-type runBackend struct{ *executionBackend }
+type runBackend struct {
+	*executionBackend
+	countsOnlyActive bool // the statistics leave out sleeping runs and schedules, so that their cost does not grow with those
+}
 
 // backend returns x, or its runBackend if x holds a queue.
 func (x *executionBackend) backend() backend {
 	if x.engine != nil {
-		return runBackend{x}
+		return runBackend{executionBackend: x}
 	}
 	return x
 }
@@ -25,7 +29,7 @@ func (x *executionBackend) backend() backend {
 func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x.Store) }
 
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
-	counts, err := r.engine.Stats(ctx)
+	counts, err := r.countRuns(ctx)
 	s, stuck := r.describeStats(counts.Stats), r.app.withQueue("stuck")
 	s.counts[0].description = "runs with pending work (due now or later)"
 	s.counts = append(s.counts,
@@ -35,6 +39,18 @@ func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 		namedStatistic{"stopped_schedules", counts.StoppedSchedules, "stopped schedules", r.app.withQueue("schedules")},
 	)
 	return s, err
+}
+
+func (r runBackend) countRuns(ctx context.Context) (flow.Stats, error) {
+	if !r.countsOnlyActive {
+		return r.engine.Stats(ctx)
+	}
+	active, err := r.ActiveStats(ctx)
+	if err != nil {
+		return flow.Stats{}, err
+	}
+	c, err := r.runQueries().CountFailures(ctx, 0)
+	return flow.Stats{Stats: active, Retrying: int64(c.Retrying), Failing: int64(c.Failing), Blocked: int64(c.Blocked)}, err
 }
 
 // stuckEntries yields the stuck entries, then the failing runs, and then the runs that are retrying but not yet failing.

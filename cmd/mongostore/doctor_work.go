@@ -26,7 +26,8 @@ func checkExecutionBacklog(ctx context.Context, x *checkup) error {
 	}
 	if x.useFlow {
 		anyRun := func(context.Context) (workSplit, error) { return workSplit{}, nil }
-		return x.checkBacklog(ctx, store.backend(), anyRun, backlogHints{x.withQueue(""), "some process calls Engine.Run for this queue"})
+		runs := runBackend{executionBackend: store, countsOnlyActive: true}
+		return x.checkBacklog(ctx, runs, anyRun, backlogHints{x.withQueue(""), "some process calls Engine.Run for this queue"})
 	}
 	byDefinition := func(ctx context.Context) (workSplit, error) { return x.splitByDefinition(ctx, store) }
 	return x.checkBacklog(ctx, store, byDefinition, backlogHints{x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition"})

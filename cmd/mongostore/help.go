@@ -125,7 +125,8 @@ var subcommandHelpDetails = map[string]string{
   Example: mongostore limits set imports -key acme -concurrency 10 -yes
 `,
 	"schedules": `  States include active, stopped, blocked, paused, overdue, and held_up by an
-  unfinished run. It implies -flow. See also "help schedules restart".
+  unfinished run. The schedules of cron.Register come last, with their
+  expression and zone. It implies -flow. See also "help schedules restart".
 `,
 	"schedules restart": "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
 	"doctor": `  It checks the execution store, the outbox and every queue that it finds.

@@ -32,7 +32,7 @@ func TestStoppedScheduleIsReportedAndRestarted(t *testing.T) {
 	require.Contains(t, s.requireSchedule(t, "overdue", exitProblemFound), "has been overdue for 2h")
 	s.drain(t)
 	require.Empty(t, s.requireSchedule(t, "active", exitOK))
-	require.Regexp(t, `LAST RUN\n.*nightly'  active  20.*Z  WAITING .*nightly@20`, s.requireRun(t, "schedules", exitOK).out)
+	require.Regexp(t, `LAST RUN +CRON\n.*nightly'  active  20.*Z  WAITING .*nightly@20`, s.requireRun(t, "schedules", exitOK).out)
 	s.requireRefusal(t, "schedules restart absent", exitNotFound, "`mongostore schedules -flow`")
 	require.Contains(t, s.run(t, "schedules", "restart", "-yes", "--", name).err, "is not stopped\nmongostore: nothing to restart")
 

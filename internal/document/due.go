@@ -114,6 +114,13 @@ func (r *Rules) CountPending(now float64) mongo.Pipeline {
 	}
 }
 
+// CountActive is like CountPending, but reads only the executions that are due, paused or failing, or that have an event.
+func (r *Rules) CountActive(now float64) mongo.Pipeline {
+	exists := op("$exists", true)
+	active := bson.A{op("due_at", op("$lte", now)), op("due_at", op("$gte", PausedDueAt)), op("stuck_at", exists), op("outbox.seq", exists)}
+	return append(mongo.Pipeline{op("$match", op("$or", active))}, r.CountPending(now)[1:]...)
+}
+
 // CountDead is an aggregation that counts dead letters, using the (_id, dead_at) index.
 var CountDead = mongo.Pipeline{
 	op("$match", bson.D{e("_id", op("$gt", bson.MinKey{})), e("dead_at", op("$exists", true))}), // the _id condition lets the planner use the index

@@ -9,6 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/flow/cron"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runquery"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -54,6 +55,29 @@ func TestSchedulesReportTheirTimesAndTheRunThatHoldsThemUp(t *testing.T) {
 	page, err := f.List(t.Context(), runquery.Filter{Statuses: []string{"WAITING"}}, "", 10, 100)
 	require.NoError(t, err)
 	require.Len(t, page.Rows, 7, "the schedules' own runs are listed too")
+}
+
+func TestEditableSchedulesAreReadInPages(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	f := newFixture(t)
+	schedules := cron.Register(f.e, "a", flow.Register[int, int](f.e, "w", nil), nil)
+	for _, id := range []string{"x", "y", "z"} {
+		require.NoError(t, schedules.Set(t.Context(), id, cron.Spec{Cron: "@daily"}))
+	}
+	var others []storedRun
+	for i := range 1000 {
+		others = append(others, storedRun{id: fmt.Sprint("cron a/", i), workflow: "cron a", status: "DONE"},
+			storedRun{id: fmt.Sprint("b", i), workflow: "w", status: "WAITING"}, storedRun{id: fmt.Sprint("d", i), workflow: "w", status: "WAITING"})
+	}
+	f.insert(others...)
+	f.sent.Reset()
+
+	first, next, err := f.CheckEditableSchedules(t.Context(), f.clock.Now(), "", 2)
+	require.NoError(t, err)
+	second, next, err := f.CheckEditableSchedules(t.Context(), f.clock.Now(), next, 2)
+	require.NoError(t, err)
+	require.Equal(t, []string{"a/x", "a/y", "a/z", ""}, []string{first[0].Name, first[1].Name, second[0].Name, next})
+	f.requireCost(10)
 }
 
 // scheduleStates marks each problem with "!".

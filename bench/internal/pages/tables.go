@@ -58,6 +58,12 @@ var tables = []table{
 		{"strict/single/speed", "one caller"},
 		{"strict/wake/speed", "32 callers who each wake a run"},
 	}},
+	{"schedules", []column{{mongostore, "100,000 schedules"}, {baseline, "10,000"}}, true, []line{
+		{"schedules/idle", "commands in 20 s while they wait"},
+		{"schedules/due/commands", "commands per run when all are due together"},
+		{"schedules/due/speed", "runs per second"},
+		{"schedules/due/memory", "peak live heap, in MB"},
+	}},
 	{"jobs-default", peerColumns, true, []line{
 		{"enqueue", enqueueLabel},
 		{"drain", drainLabel},

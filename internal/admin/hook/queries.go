@@ -27,6 +27,7 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	Origin() (*Store, string)
 	DecodeSummary(doc bson.Raw) Summary
 	FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error)
+	ActiveStats(ctx context.Context) (Stats, error)
 	Statuses(ctx context.Context, maxNames, maxCount int) ([]NameCount, error)
 	Definitions(ctx context.Context, maxNames int) ([]NameCount, error)
 	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
