@@ -99,9 +99,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 		a.attempts.noteFailure(s)
 	}
 	if isCounted && try.isFinalFailure(err) {
-		code, invalidCode := findCode(errors.Join(try.err, err)) // the interceptor's error may hide the step's code too
-		c.blockIfInvalid("step "+s.name, invalidCode)
-		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: encodeFailure(code, err.Error()), Attempts: try.number}
+		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may hide the step's code too
+		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: message, Attempts: try.number}
 		cp.StreamAttempt, cp.Role = try.streamAttemptID, s.role
 		return c.storeOrQueueCheckpoint(s, c.stampCheckpoint(cp, s.state.Since))
 	}

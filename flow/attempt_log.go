@@ -120,7 +120,7 @@ func (r *run) RunField(queue string) document.RunField {
 	switch {
 	case r.ParentID != "" && r.Parent.Queue == queue:
 		f.Kind = runquery.KindChild
-	case runformat.IsSchedule(r.ID, r.DefinitionID):
+	case r.holdsSchedule():
 		f.Kind = runquery.KindSchedule
 	}
 	if call := r.RetriedCall(r.Failing.Call); call.Attempts > 0 {

@@ -15,7 +15,8 @@ import (
 // replays, through children and after undos. Only the first code that errors.As finds is kept, and the empty Code means none. A code does
 // not end a step's retries; wrap it with mongostore.Permanent for that.
 //
-// A code has at most 256 bytes. A failure with a longer one blocks the run, and Engine.ResolveStep rejects it with ErrInvalid.
+// A code has at most 256 bytes. A failure with a longer one is stored without a code, and its text begins with an error that says so.
+// Engine.ResolveStep rejects such a code with ErrInvalid. The error of Handle.Result for a CANCELLED run has no code.
 //
 // The stored text of the failure, as in Checkpoint.Error and Summary.Outcome, begins with the code: `[flow code "declined"] `.
 type Code string
@@ -50,6 +51,16 @@ func encodeFailure(code Code, text string) string {
 		text = beforeCode + strconv.Quote(string(code)) + afterCode + text
 	}
 	return toStorableText(text)
+}
+
+// encodeError is like encodeFailure, with the code in err. An invalid code does not block the run, because each retry of the blocked run
+// would repeat a step that has failed for good.
+func encodeError(err error, text string) string {
+	code, invalidCode := findCode(err)
+	if invalidCode != nil {
+		text = fmt.Sprintf("%v; the error was: %s", invalidCode, text)
+	}
+	return encodeFailure(code, text)
 }
 
 // decodeFailure reverses encodeFailure.

@@ -37,6 +37,7 @@
 // [StartOptions] delay a run and limit its duration. [Version], [Context.HasCall] and [Engine.CheckReplay] help with a deploy.
 //
 // A [Limit] caps the concurrency and the rate of runs and steps across processes, in total and per key, and orders them.
+// A [Code] lets a workflow recognize why a step has failed. Package flow/cron has schedules that can change at run time.
 //
 // Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.
 //

@@ -26,21 +26,19 @@ type outcome struct {
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
-	code, invalidCode := findCode(err)
-	c.blockIfInvalid("the workflow's error", invalidCode)
 	switch _, continues := err.(*continueAsNewError); {
 	case continues:
 	case err == nil:
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = runformat.Cancelled, encodeFailure(code, withoutRepeatedCancel(err.Error()))
+		o.status, o.message = runformat.Cancelled, encodeError(err, withoutRepeatedCancel(err.Error()))
 		for _, cause := range rootCauses(err) {
 			if failure, ok := cause.(*StepError); ok {
 				o.maskedFailures = append(o.maskedFailures, failure.Step)
 			}
 		}
 	default:
-		o.status, o.message = runformat.Failed, encodeFailure(code, err.Error())
+		o.status, o.message = runformat.Failed, encodeError(err, err.Error())
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o

@@ -49,6 +49,11 @@ func (e *Engine) newGeneration(input payload) runformat.GenerationState {
 
 func (r *run) isSuspended() bool { return runformat.IsSuspended(r.Status) }
 
+// holdsSchedule reports whether r is the own run of a fixed or an editable schedule.
+func (r *run) holdsSchedule() bool {
+	return runformat.IsSchedule(r.ID, r.DefinitionID) || runformat.IsCron(r.ID, r.DefinitionID, r.Input)
+}
+
 func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
 // generations returns the generations that rewinds have replaced, and then the current one. Only the first is dated at its start.

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runner"
 )
 
@@ -96,7 +95,7 @@ type FinishedRun struct {
 }
 
 func (e *Engine) callOnFinish(q *queue, r *run) {
-	if e.opts.OnFinish != nil && !runformat.IsSchedule(r.ID, r.DefinitionID) {
+	if e.opts.OnFinish != nil && !r.holdsSchedule() {
 		ended := FinishedRun{Queue: q.name, RunID: r.ID, Workflow: r.DefinitionID, Status: r.Status, Duration: max(e.now().Sub(r.startedAt()), 0)}
 		_ = runner.CallHandler(e.log, r.ID+": Options.OnFinish", func() error { e.opts.OnFinish(ended); return nil })
 	}

@@ -197,7 +197,7 @@ func (m *monitor) cancelTarget(r *pageRequest, t bulkTarget) (outcome runOutcome
 		switch {
 		case !t.is(run.Generation.Hex(), run.StartedAt):
 			outcome = runIsGone
-		case runformat.IsSchedule(t.id, workflow), runformat.IsCron(t.id, workflow):
+		case runformat.IsSchedule(t.id, workflow), runformat.IsCron(t.id, workflow, run.Input):
 			outcome = runIsSchedule
 		case t.depth > 0 && run.Parent.Cancelled:
 			outcome = runCancelledByParent

@@ -23,7 +23,8 @@ type runPage struct {
 	UnrepairablePart    string // "state", "checkpoint" or "stream", if Damage is in that part
 	Parent              runLink
 	Family              *family
-	IsSchedule          bool
+	IsSchedule          bool // of Workflow.Schedule
+	IsEditableSchedule  bool
 	IsIdle              bool // the run has not changed for so long that an engine should have handled its due work
 	Started             timeView
 	Duration            string
@@ -118,6 +119,7 @@ func describeDamage(err error) string {
 }
 
 func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
+	p.IsEditableSchedule = runformat.IsCron(p.Summary.ID, p.Summary.DefinitionID, p.Stored.Input)
 	p.IsSchedule, p.tickets, p.SignalKey = isScheduleRun(p.Inspection), ticketsByCall(p.Stored.Tickets), rand.Text()
 	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
 	// An action, such as the end of a pause, can release work that became due long ago.

@@ -113,6 +113,8 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 	id, err := m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		if isScheduleRun(run) {
 			consequence = "This stops the schedule: it starts no more runs until it is restarted. The runs that it has started continue."
+		} else if runformat.IsCron(run.Summary.ID, run.Summary.DefinitionID, runformat.Parse(run.Data).Input) {
+			consequence = "This deletes the schedule, and only the application can set it again. The runs that it has started continue."
 		}
 		if isFinished(run) {
 			return "", fmt.Errorf("%w: %q is %s", flow.ErrFinished, run.Summary.ID, run.Summary.Status)

@@ -133,5 +133,8 @@ func TestEditableSchedulesFollowTheOthersInPages(t *testing.T) {
 	require.Contains(t, second, "report/<b>20")
 	require.NotRegexp(t, "fixed|<b>19", second)
 
-	require.NotContains(t, visibleText(t, pages, runListURL+"&prefix=cron&preview=cancel"), "cron report/", "a bulk action deletes no schedule")
+	require.NotContains(t, visibleText(t, pages, runListURL+"&prefix=cron&preview=cancel"), "cron report/", "bulk actions skip them")
+	page := visibleText(t, pages, "/?page=execution&id="+url.QueryEscape("cron report/<b>00%3D\n"))
+	require.Contains(t, page, "This deletes the schedule")
+	require.NotContains(t, page, "Send a signal")
 }

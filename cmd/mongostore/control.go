@@ -262,7 +262,7 @@ func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.In
 		restart := x.app.suggest("schedules restart", strings.TrimPrefix(s.ID, runformat.SchedulePrefix))
 		x.app.logf("%s is a schedule: once stopped, it starts no runs until %s", x.app.nameItem(s.ID), restart)
 		x.schedulesToStop++
-	} else if err == nil && runformat.IsCron(s.ID, s.DefinitionID) {
+	} else if err == nil && runformat.IsCron(s.ID, s.DefinitionID, runformat.Parse(run.Data).Input) {
 		x.app.logf("%s is a schedule: stopping it deletes it, and only the application can set it again", x.app.nameItem(s.ID))
 		x.schedulesToStop++
 	}

@@ -126,7 +126,8 @@ var subcommandHelpDetails = map[string]string{
 `,
 	"schedules": `  States include active, stopped, blocked, paused, overdue, and held_up by an
   unfinished run. The schedules of cron.Register come last, with their
-  expression and zone. It implies -flow. See also "help schedules restart".
+  expression and zone. Other commands take them as the run 'cron NAME'.
+  It implies -flow. See also "help schedules restart".
 `,
 	"schedules restart": "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
 	"doctor": `  It checks the execution store, the outbox and every queue that it finds.

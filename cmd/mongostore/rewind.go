@@ -28,6 +28,9 @@ func resolveCommand(flags *flag.FlagSet) commandFunc {
 		if repair.Failure = runquery.NewFailure(*failure, flow.Code(*code)); repair.Failure != nil {
 			outcome = "failed"
 		}
+		if *code != "" {
+			outcome += " with the code " + shellQuoteID(*code)
+		}
 		if len(args) > 2 {
 			if repair.Result, err = parseOptionalJSON(args[2:]); err != nil {
 				return err

@@ -90,7 +90,7 @@ func TestResolveStoresACodeThatShowPrints(t *testing.T) {
 		s.requireRun(t, "pause -flow retry -yes", exitOK)
 		s.requireShell(t, "resolve retry 'step charge' -yes -code ''", exitUsage, "-code must not be empty")
 		s.requireShell(t, "resolve retry 'step charge' -yes -code "+strings.Repeat("x", 257), exitUsage, "Code", "256 bytes")
-		s.requireShell(t, "resolve retry 'step charge' -yes "+flags, exitOK, "has failed")
+		s.requireShell(t, "resolve retry 'step charge' -yes "+flags, exitOK, "has failed with the code declined")
 		s.requireRun(t, "resume retry -yes", exitOK)
 		s.drain(t)
 		s.requireShell(t, "show -flow retry", exitOK, `FAILED [flow code "declined"] flow: step`, `[flow code "declined"] `+text)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
 )
 
@@ -203,5 +204,8 @@ func (x *executionBackend) findSchedule(ctx context.Context, name string) (sched
 		}
 	}
 	problem := "schedule " + shellQuoteID(name) + " not found" + didYouMean(nearestName(name, names))
+	if runs, _ := x.runQueries().Find(ctx, []string{runformat.CronPrefix + name}); len(runs) > 0 {
+		problem = "schedule " + shellQuoteID(name) + " is one of cron.Register, so only the application can set it again"
+	}
 	return scheduleRow{}, &exitError{exitNotFound, problem, "run `mongostore " + x.app.withQueue("schedules") + "` to list the schedules"}
 }

@@ -55,6 +55,7 @@ func TestSchedulesListsEditableSchedulesInPages(t *testing.T) {
 	s, schedules := newQueueWithEditableSchedule(t)
 	require.Regexp(t, `\nreport/acme  active  20\S+ \S+Z  WAITING report/acme@20\S+Z  \d+ \d+ \* \* \* \(Asia/Tokyo\)\n$`,
 		s.requireRun(t, "schedules", exitOK).out)
+	s.requireRefusal(t, "schedules restart report/acme", exitNotFound, "only the application")
 	s.copySchedule(t, 0, 150)
 	s.order.Schedule("fixed", nextHalfHour, func(time.Time) string { return "ok" })
 	_, err := flow.Register[int, int](s.engine, "cron job", nil).Start(t.Context(), "cron job/1", 0)
@@ -71,6 +72,9 @@ func TestSchedulesListsEditableSchedulesInPages(t *testing.T) {
 	require.Subset(t, rows[1], map[string]any{"name": "report/acme", "cron": "@daily", "zone": "UTC", "last_status": "WAITING"})
 	require.NotContains(t, rows[1], "next")
 	require.Equal(t, "report/c00149", rows[len(rows)-1]["name"])
+
+	require.NoError(t, s.coll("flow_executions").Indexes().DropOne(t.Context(), "status_id"))
+	s.requireRun(t, "schedules -limit 2", exitOK, "report/acme")
 }
 
 func TestCostOfDoctorAndOverviewDoesNotGrowWithEditableSchedules(t *testing.T) {

@@ -83,7 +83,7 @@ func normalize(fields []string) (string, error) {
 	case strings.HasPrefix(spec, "TZ="), strings.HasPrefix(spec, "CRON_TZ="):
 		return "", errors.New("must not name a time zone; pass the zone separately")
 	case strings.HasPrefix(spec, "@every"):
-		return "", errors.New("@every is not supported; for a fixed interval, use a step as in */15, or give Workflow.Schedule your own function")
+		return "", errors.New("@every is not supported; for a fixed interval, use a step, as in */15 * * * *")
 	case strings.HasPrefix(spec, "@"):
 		return spec, nil
 	case len(fields) != len(fieldFormats):
@@ -93,13 +93,16 @@ func normalize(fields []string) (string, error) {
 		items := strings.Split(fields[i], ",")
 		for j, text := range items {
 			item, ok := parseItem(text)
+			if ok && i == dayOfWeekField {
+				items[j] = item.withSundayAsZero()
+			}
 			switch {
 			case !ok:
 				return "", fmt.Errorf("%s: %q is not a value, a range or *, with an optional positive step", format.name, text)
 			case item.step > format.maxStep:
 				return "", fmt.Errorf("%s: the step of %q must be at most %d", format.name, text, format.maxStep)
-			case i == dayOfWeekField:
-				items[j] = item.withSundayAsZero()
+			case !isValidInField(items[j], i): // the parser's error would not name the field
+				return "", fmt.Errorf("%s: %q must be within %s, and a range must not wrap around", format.name, text, format.values)
 			}
 		}
 		fields[i] = strings.Join(items, ",")
@@ -107,10 +110,20 @@ func normalize(fields []string) (string, error) {
 	return strings.Join(fields, " "), nil
 }
 
+func isValidInField(item string, field int) bool {
+	fields := []string{"*", "*", "*", "*", "*"}
+	fields[field] = item
+	_, err := robfig.ParseStandard(strings.Join(fields, " "))
+	return err == nil
+}
+
 var fieldFormats = [...]struct {
-	name    string
-	maxStep int
-}{{"minute", 60}, {"hour", 24}, {"day of month", 31}, {"month", 12}, {"day of week", 7}}
+	name, values string
+	maxStep      int
+}{
+	{"minute", "0-59", 60}, {"hour", "0-23", 24}, {"day of month", "1-31", 31},
+	{"month", "1-12 or JAN-DEC", 12}, {"day of week", "0-7 or SUN-SAT", 7},
+}
 
 const dayOfWeekField = 4
 

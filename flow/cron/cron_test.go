@@ -70,19 +70,20 @@ func TestExpressions(t *testing.T) {
 func TestInvalidArguments(t *testing.T) {
 	t.Parallel()
 	for reason, specs := range map[string][]string{
-		"must have 5 fields":   {"", " ", "* * * *", "0 * * * * *", "daily"},
-		"zone separately":      {"TZ=0", "CRON_TZ=", " TZ=UTC * * * * *", "CRON_TZ=Europe/Berlin @daily"},
-		"fixed interval":       {"@every 1h", "@every"},
-		"unrecognized":         {"@", "@reboot", "@daily 5"},
-		"never matches":        {"0 0 30 2 *", "* * 31 apr,jun ?"},
-		"at most 1024 bytes":   {strings.Repeat("1,", 1<<20) + "1 * * * *"},
-		"minute: ":             {", * * * *", "1,,2 * * * *", "*-5 * * * *", "-1 * * * *", "*/0 * * * *", "1/2/3 * * * *", "\xff * * * *"},
-		"day of week: ":        {"* * * * 1#2", "* * * * 1-7/0", "* * * * 1-7/8"},
-		"must be at most 60":   {"*/90 * * * *", "*/99999999999999999999 * * * *"},
-		"above maximum":        {"60 * * * *", "* 24 * * *", "* * 32 * *", "* * * 13 *", "* * * * 8", "* * * * 8-9"},
-		"below minimum":        {"* * 0 * *", "* * * 0 *"},
-		"beyond end of range":  {"* 22-2 * * *", "* * * * fri-mon", "* * * * 7-1"},
-		"failed to parse int ": {"* * L * *", "* * 15W * *", "mon * * * *", "* * * * monday", "* * * * x-7"},
+		"must have 5 fields": {"", " ", "* * * *", "0 * * * * *", "daily"},
+		"zone separately":    {"TZ=0", "CRON_TZ=", " TZ=UTC * * * * *", "CRON_TZ=Europe/Berlin @daily"},
+		"fixed interval":     {"@every 1h", "@every"},
+		"unrecognized":       {"@", "@reboot", "@daily 5"},
+		"never matches":      {"0 0 30 2 *", "* * 31 apr,jun ?"},
+		"at most 1024 bytes": {strings.Repeat("1,", 1<<20) + "1 * * * *"},
+		"minute: ":           {", * * * *", "1,,2 * * * *", "*-5 * * * *", "-1 * * * *", "*/0 * * * *", "1/2/3 * * * *", "\xff * * * *"},
+		"day of week: ":      {"* * * * 1#2", "* * * * 1-7/0", "* * * * 1-7/8"},
+		"must be at most 60": {"*/90 * * * *", "*/99999999999999999999 * * * *"},
+		"within 0-59":        {"60 * * * *", "mon * * * *"},
+		"within 0-23":        {"* 24 * * *", "* 22-2 * * *"},
+		"within 1-31":        {"* * 32 * *", "* * 0 * *", "* * L * *", "* * 15W * *"},
+		"within 1-12":        {"* * * 13 *", "* * * 0 *"},
+		"within 0-7":         {"* * * * 8", "* * * * 8-9", "* * * * fri-mon", "* * * * 7-1", "* * * * monday", "* * * * x-7"},
 	} {
 		for _, spec := range specs {
 			next, err := cron.Parse(spec, time.UTC)

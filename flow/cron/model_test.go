@@ -94,7 +94,8 @@ func (c modelCalendar) isScheduled(t time.Time) bool {
 	if c.hours == nil {
 		return wall(t).Minute() == c.minute
 	}
-	reached := slices.MaxFunc([]time.Time{wall(t.Add(-modelTick)), wall(t.Add(-2 * modelTick)), wall(t.Add(-3 * modelTick))}, time.Time.Compare)
+	earlier := []time.Time{wall(t.Add(-modelTick)), wall(t.Add(-2 * modelTick)), wall(t.Add(-3 * modelTick))}
+	reached := slices.MaxFunc(earlier, time.Time.Compare)
 	for w := reached.Add(modelTick); !w.After(wall(t)); w = w.Add(modelTick) {
 		if w.Minute() == c.minute && slices.Contains(c.hours, w.Hour()) {
 			return true
@@ -272,7 +273,7 @@ func TestModelHoldsAfterACrashAtEachWrite(t *testing.T) {
 			operations, has[op.name] = append(operations, op), true
 		}
 	}
-	mongostoretest.CrashAfterEachWrite(t, func(tb testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
+	newApp := func(tb testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
 		clock.Advance(max(begin.Sub(clock.Now()), 0))
 		c := newCalendar(tb, client, db, clock, seed%2 == 0)
 		app := mongostoretest.App{Relays: []mongostoretest.Relay{c.e}, Between: between, RunFor: between}
@@ -281,5 +282,6 @@ func TestModelHoldsAfterACrashAtEachWrite(t *testing.T) {
 		}
 		app.Outcome = func(ctx context.Context) (any, error) { return true, c.checkRuns(ctx, m) }
 		return app
-	})
+	}
+	mongostoretest.CrashAfterEachWrite(t, newApp)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -37,7 +38,7 @@ func (s *Schedules) execute(c *flow.Context, input json.RawMessage) (json.RawMes
 	}
 	// The result of advance needs no checkpoint: it has no effect until ContinueAsNew has stored it.
 	err := s.support.TakeSignals(c, func(unread []runformat.Signal, readAt time.Time) int {
-		taken, err := advance(&state, unread, readAt)
+		taken, err := advance(&state, unread, readAt, s.support.Logger().With("run", c.RunID()))
 		s.support.BlockIf(c, err)
 		return taken
 	})
@@ -64,35 +65,36 @@ func (s *Schedules) startUnlessOverlapping(ctx context.Context, id string, state
 	return true, s.startRun(ctx, id, state.Due)
 }
 
-// advance applies the edits in signals until it meets a time that needs a run, which becomes s.Due. It returns the number of signals that
-// it has applied. signals must have all edits that were stored before now.
-func advance(s *runformat.CronState, signals []runformat.Signal, now time.Time) (taken int, _ error) {
-	s.Due = time.Time{}
+// advance applies the edits in signals until it meets a time that needs a run, which becomes state.Due. It returns the number of signals
+// that it has applied. signals must have all edits that were stored before now.
+func advance(state *runformat.CronState, signals []runformat.Signal, now time.Time, log *slog.Logger) (taken int, err error) {
+	state.Due = time.Time{}
 	for i, signal := range signals {
 		spec, isEdit := runformat.ParseCronEdit(signal)
-		if !isEdit || spec == s.CronSpec { // as an edit, the same spec would give a further missed time a run
+		if !isEdit || spec == state.CronSpec { // as an edit, the same spec would give a further missed time a run
 			continue
 		}
-		if isDue(s, signal.At) {
-			return i, chooseLatestTime(s, signal.At)
+		if isDue(state, signal.At) {
+			return i, chooseLatestTime(state, signal.At)
 		}
-		if err := applyEdit(s, spec, signal.At); err != nil {
-			return i, err
+		if err != nil { // blocking would keep the user from correcting a zone that this engine lacks
+			log.Error("flow: an edit has replaced a spec that this engine cannot evaluate; the times of that spec get no run", "error", err)
 		}
+		err = applyEdit(state, spec, signal.At)
 	}
-	if isDue(s, now) {
-		return len(signals), chooseLatestTime(s, now)
+	if isDue(state, now) {
+		err = chooseLatestTime(state, now)
 	}
-	return len(signals), nil
+	return len(signals), err
 }
 
-func isDue(s *runformat.CronState, at time.Time) bool { return s.Cron != "" && !s.Next.After(at) }
+func isDue(s *runformat.CronState, at time.Time) bool { return !s.Next.IsZero() && !s.Next.After(at) }
 
 // applyEdit never moves s.After back. An edit from a slow transaction or clock could otherwise add runs before one that has started.
 func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) error {
-	s.CronSpec, s.After = spec, later(s.After, at).UTC()
+	s.CronSpec, s.After, s.Next = spec, later(s.After, at).UTC(), time.Time{}
 	if spec.Cron == "" { // forget the last run, as the schedule does if its own run finishes before the next edit
-		s.Next, s.LastRun = time.Time{}, time.Time{}
+		s.LastRun = time.Time{}
 		return nil
 	}
 	next, err := Spec(spec).parse()

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"path"
 	"strings"
 	"time"
 
@@ -18,7 +19,10 @@ import (
 // Spec says when a schedule starts runs.
 type Spec struct {
 	// Cron is an expression as for Parse, such as "0 7 * * MON-FRI". Zone is a name for time.LoadLocation, such as "Europe/Berlin". The
-	// default is UTC. "Local" is invalid, because it differs between machines. An engine that lacks the zone blocks the schedule.
+	// default is UTC. "Local" is invalid, because it differs between machines.
+	//
+	// An engine that lacks the zone blocks the schedule. If no engine has applied the spec yet, another edit ends that block, and the times
+	// in between get no run. Otherwise install the zone, or cancel the schedule's run and call Set.
 	Cron, Zone string
 	// SkipOverlap skips and logs a time if the schedule's previous run is unfinished when the new run would start. A deleted run counts as
 	// finished. A schedule that is set again after Delete or a cancellation has no previous run.
@@ -50,8 +54,8 @@ const maxNameBytes = 400
 //
 // Each schedule is itself a run, "cron <name>/<ID>", of the workflow "cron <name>". Cancelling or terminating that run deletes the
 // schedule. If a start fails, for example because in panics or sets StartOptions.Rerun, the run's call "step start" is retried, and counts
-// in Stats.Failing after Options.StuckAfter. Edits wait meanwhile. To skip that time, resolve the step without a result. Options.Step and
-// Options.Interceptor do not apply to it.
+// in Stats.Failing after Options.StuckAfter. Edits wait meanwhile. To skip that time, resolve the step without a result. Options.Step,
+// Options.Interceptor and Options.OnFinish do not apply to the schedule's run.
 //
 // Register panics if name is invalid or taken, has a "/" or over 400 bytes, if w is not registered in e, or if Run or Drain is in progress.
 func Register[In, Out any](
@@ -87,7 +91,7 @@ func Register[In, Out any](
 //
 // spec governs the times after the call, by Config.Clock. The previous spec governs all earlier times, even if their runs start late. It
 // also governs a time for which an engine has chosen a run before the call or its transaction has committed. Setting the same spec again
-// neither adds nor loses a run.
+// neither adds nor loses a run. If the caller's clock is ahead, the edit and later ones apply late, but by the schedule's next time.
 //
 // Returns ErrInvalid if id or spec is invalid, and ErrExists if a run of another workflow has the ID of the schedule's own run.
 // Returns flow.ErrTooManySignals if 1,000 edits of the schedule are waiting for an engine. After ErrUnknownOutcome, repeat the call.
@@ -104,7 +108,10 @@ func (s *Schedules) Set(ctx context.Context, id string, spec Spec) error {
 }
 
 // Delete removes a schedule, so that the times after the call get no run. It does nothing if there is no such schedule. The runs that the
-// schedule has started continue. In other respects, including transactions and errors, Delete is like Set.
+// schedule has started continue, and a missed time from before the call still gets its run. Like Set, Delete needs no running engine, and
+// joins an open transaction in ctx.
+//
+// Returns ErrInvalid if id is invalid, and flow.ErrTooManySignals as Set does. After ErrUnknownOutcome, repeat the call.
 func (s *Schedules) Delete(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
 		return err
@@ -154,8 +161,9 @@ func (s Spec) parse() (next func(time.Time) time.Time, _ error) {
 		return nil, invalid("Spec.Zone", `must not be the machine's own zone; use a name such as "Europe/Berlin"`)
 	}
 	loc, err := time.LoadLocation(s.Zone)
-	if err != nil {
-		return nil, invalid("Spec.Zone", fmt.Sprintf("%q is not in this machine's time zone data, nor in time/tzdata if that is imported", s.Zone))
+	if err != nil || s.Zone != "" && path.Clean(s.Zone) != s.Zone { // only a machine with zone files finds "Europe//Berlin"
+		const format = `%q is not in this machine's time zone data, which has names such as "Europe/Berlin"`
+		return nil, invalid("Spec.Zone", fmt.Sprintf(format, s.Zone))
 	}
 	return newNextFunc(parsed, loc), nil
 }

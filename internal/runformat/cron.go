@@ -17,9 +17,17 @@ const (
 	CronFormat = 1
 )
 
-// IsCron reports whether a run with this ID and workflow is named like that of a schedule of cron.Register.
-func IsCron(id, workflow string) bool {
+// HasCronName reports whether a run with this ID and workflow is named like that of a schedule of cron.Register.
+func HasCronName(id, workflow string) bool {
 	return strings.HasPrefix(workflow, CronPrefix) && strings.HasPrefix(id, workflow+"/")
+}
+
+// IsCron reports whether a run is that of a schedule of cron.Register.
+func IsCron(id, workflow string, input Payload) (ok bool) {
+	if HasCronName(id, workflow) {
+		_, ok = ParseCronState([]byte(input.JSON))
+	}
+	return ok
 }
 
 // CronSpec has the fields of cron.Spec. The zero value means that there is no schedule.

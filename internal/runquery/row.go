@@ -86,7 +86,7 @@ func (r Row) IsFinished() bool { return runformat.IsFinished(r.Status) }
 
 // IsSchedule reports whether this is the internal run that holds a schedule's state, as opposed to a run of a workflow.
 func (r Row) IsSchedule() bool {
-	return runformat.IsSchedule(r.ID, r.DefinitionID) || runformat.IsCron(r.ID, r.DefinitionID)
+	return r.Kind == KindSchedule || runformat.IsSchedule(r.ID, r.DefinitionID)
 }
 
 // Difference returns the mismatch with the deployed code that blocks a strict run, or the zero value.

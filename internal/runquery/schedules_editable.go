@@ -2,6 +2,7 @@ package runquery
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -31,10 +32,10 @@ func (q *Queue) CheckEditableSchedules(
 	return checked, next, err
 }
 
-// HasEditableSchedules reports whether the first runs that are named like a schedule of cron.Register include one.
+// HasEditableSchedules reports whether an unfinished run has the ID of a schedule of cron.Register.
 func (q *Queue) HasEditableSchedules(ctx context.Context) (bool, error) {
-	schedules, _, err := q.findEditableSchedules(ctx, "", 10)
-	return len(schedules) > 0, err
+	schedules, next, err := q.findEditableSchedules(ctx, "", 1)
+	return len(schedules) > 0 || next != "", err
 }
 
 func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit int) (found []Schedule, next string, _ error) {
@@ -43,8 +44,13 @@ func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit i
 		{Key: "status", Value: rawbson.Op("$in", []string{runformat.Running, runformat.Waiting, runformat.Retrying})},
 		{Key: "_id", Value: bson.D{{Key: "$gt", Value: max(after, runformat.CronPrefix)}, {Key: "$lt", Value: afterAllIDs}}},
 	}
-	index := indexes.Ascending("status", "_id")
-	docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: scheduleProjection, Sort: document.OnlyID, Hint: index, Limit: limit + 1})
+	query := document.Query{Filter: filter, Fields: scheduleProjection, Sort: document.OnlyID, Limit: limit + 1}
+	query.Hint = indexes.Ascending("status", "_id")
+	docs, err := q.findRuns(ctx, query)
+	if errors.Is(err, errIndexMissing) { // Set works before Setup
+		query.Hint = nil
+		docs, err = q.findRuns(ctx, query)
+	}
 	if len(docs) > limit {
 		docs, next = docs[:limit], rawbson.String(docs[limit-1].Lookup("_id"))
 	}
@@ -57,7 +63,7 @@ func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit i
 }
 
 func decodeEditableSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
-	if !runformat.IsCron(r.ID, rawbson.String(doc.Lookup("definition_id"))) {
+	if !runformat.HasCronName(r.ID, rawbson.String(doc.Lookup("definition_id"))) {
 		return s, false
 	}
 	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.CronPrefix)}

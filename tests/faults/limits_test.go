@@ -147,13 +147,14 @@ func (s *limitsScenario) startServers(topology string) (uri string, entries []*m
 func (s *limitsScenario) plan(i int) limitedRun {
 	r := limitedRun{id: flowRunID(i), limitedInput: limitedInput{Priority: s.rnd.IntN(3) - 1, Works: 1}}
 	key := i % limitedKeys
-	if i%runsPerRound == runsPerRound/2+1 {
+	switch {
+	case i%runsPerRound == runsPerRound/2+1:
 		r.Asks = askRate + 5
-	} else if i%runsPerRound == 3 { // its small costs add up to about twice the rate, and one cost exceeds the whole rate
+	case i%runsPerRound == 3: // its small costs add up to about twice the rate, and one cost exceeds the whole rate
 		r.Asks = 4 * askRate / maxSmallCost
 		r.AskCosts = s.pickCosts(r.Asks, maxSmallCost)
 		r.AskCosts[s.rnd.IntN(r.Asks)] = s.pickOversizedCost(askRate)
-	} else if i > 3 && s.rnd.IntN(15) == 0 { // the runs before it have no costs
+	case i > 3 && s.rnd.IntN(15) == 0: // the runs before it have no costs
 		r.Asks, r.AskCosts = 1, s.pickCosts(1, maxSmallCost)
 	}
 	if n := s.rnd.IntN(20); n == 0 {

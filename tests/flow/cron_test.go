@@ -171,7 +171,7 @@ func TestCronEditFromAWrongClockNeitherRepeatsNorSilences(t *testing.T) {
 		wrong.Advance(365 * 24 * time.Hour)
 		sender.set(hourly)
 		c.runFor(90 * time.Minute)
-		c.requireRuns("01:00", "02:00", "02:30", "03:30", "04:00")
+		c.requireRuns("01:00", "02:00", "02:30", "03:30", "04:00") // the edit applies at the next time of the previous spec
 	})
 }
 
@@ -271,6 +271,34 @@ func TestCronKeepsTheStoredNextTimeAndIsBlockedWithoutItsZone(t *testing.T) {
 	})
 }
 
+// The signal stands for the Set of a web server that has more time zones than the engine.
+func TestCronEditWithAnUnknownZoneBlocksUntilItIsReplaced(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	withCalendar(t, func(t *testing.T, c *calendar) {
+		c.set(halfPast)
+		require.NoError(t, c.e.Signal(c.ctx(), acmeSchedule, "edit", map[string]string{"cron": "@hourly", "zone": "Europe/Nowhere"}, ""))
+		c.runFor(time.Minute)
+		requireBlockedBy(c.fixture, c.e, acmeSchedule, "Europe/Nowhere")
+
+		c.set(hourly)
+		c.runFor(time.Hour)
+		c.requireRuns("01:00")
+	})
+}
+
+func TestCronOwnRunIsNotReportedToOnFinish(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var finished stepJournal
+		c := newCalendar(f, f.engine(flow.Options{OnFinish: func(r flow.FinishedRun) { finished.add(r.RunID) }}))
+		c.set(hourly)
+		require.NoError(t, c.e.Terminate(f.ctx(), acmeSchedule, ""))
+		start(f, registerProcedure(c.e, "cron job", func(*flow.Context) error { return nil }), "cron job/1", 0)
+		f.drain(c.e)
+		require.Equal(t, []string{"cron job/1"}, finished.all())
+	})
+}
+
 func TestCronIgnoresSignalsThatAreNoEdits(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withCalendar(t, func(t *testing.T, c *calendar) {
@@ -299,7 +327,7 @@ func TestCronRejectsInvalidArgumentsBeforeAnyCommand(t *testing.T) {
 		for _, expression := range []string{"", "* * * *", "0 0 30 2 *", "TZ=UTC @daily", "@every 1h", long} {
 			requireInvalidField(t, c.Set(f.ctx(), "acme", cron.Spec{Cron: expression}), "Spec.Cron")
 		}
-		for _, zone := range []string{"Local", "localtime", "Mars/Olympus", "Europe", "../zoneinfo/UTC", "a\x00", long} {
+		for _, zone := range []string{"Local", "localtime", "./localtime", "Asia//Tokyo", "Mars/Olympus", "Asia", "../UTC", "a\x00", long} {
 			requireInvalidField(t, c.Set(f.ctx(), "acme", cron.Spec{Cron: "@daily", Zone: zone}), "Spec.Zone")
 		}
 		require.Empty(t, commandsTo(commands, "flow_executions"))

@@ -180,22 +180,23 @@ func TestCodeSurvivesRetriesATransactionAnInterceptorAndATimeout(t *testing.T) {
 	})
 }
 
-func TestCodeThatIsTooLongBlocksTheRunAndIsRejectedByResolveStep(t *testing.T) {
+func TestCodeThatIsTooLongIsReportedAndRepeatsNoStep(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, long := f.engine(flow.Options{}), flow.Code(strings.Repeat("x", 257))
-		h := start(f, registerProcedure(e, "step", func(c *flow.Context) error { return failForGood(c, "a", long) }), "step", 0)
-		start(f, registerProcedure(e, "run", func(*flow.Context) error { return long }), "run", 0)
+		inStep := start(f, registerProcedure(e, "a", func(c *flow.Context) error { return failForGood(c, "a", long) }), "a", 0)
+		inRun := start(f, registerProcedure(e, "b", func(*flow.Context) error { return long }), "b", 0)
+		h := start(f, registerOneStep(e, func(context.Context) error { return long }), "step", 0)
 		f.drain(e)
-		for _, id := range []string{"step", "run"} {
-			requireBlockedBy(f, e, id, "Code")
-			require.Empty(t, f.checkpoints(e, id))
+		for _, failure := range []*flow.WorkflowError{failureOf(f, inStep), failureOf(f, inRun)} {
+			require.Empty(t, codeOf(failure))
+			require.Regexp(t, "Code: must have at most 256 bytes, got 257.*xxx$", failure.Message)
 		}
 
 		_, err := e.Store().Pause(f.ctx(), "step")
 		require.NoError(t, err)
-		requireInvalidField(t, e.ResolveStep(f.ctx(), "step", "step a", nil, long), "Code")
-		require.NoError(t, e.ResolveStep(f.ctx(), "step", "step a", nil, errDeclined))
+		requireInvalidField(t, e.ResolveStep(f.ctx(), "step", f.describe(e, "step").Pending[0].Name, nil, long), "Code")
+		require.NoError(t, e.ResolveStep(f.ctx(), "step", f.describe(e, "step").Pending[0].Name, nil, errDeclined))
 		_, err = e.Store().Resume(f.ctx(), "step")
 		require.NoError(t, err)
 		f.drain(e)
