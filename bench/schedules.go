@@ -26,7 +26,7 @@ type yesterday struct{}
 func (yesterday) Now() time.Time { return time.Now().Add(-24 * time.Hour) }
 
 func measureSchedules(ctx context.Context, t *testbed, _ []row) (samples, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(t.size(30, 2))*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(t.size(60, 2))*time.Minute)
 	defer cancel()
 	got := samples{}
 	for _, size := range []struct {
