@@ -59,10 +59,10 @@ var tables = []table{
 		{"strict/wake/speed", "32 callers who each wake a run"},
 	}},
 	{"schedules", []column{{mongostore, "100,000 schedules"}, {baseline, "10,000"}}, true, []line{
-		{"schedules/idle", "commands in 20 s while they wait"},
-		{"schedules/due/commands", "commands per run when all are due together"},
+		{"schedules/idle", "20 s while they wait"},
+		{"schedules/due/commands", "each run, when all are due together"},
 		{"schedules/due/speed", "runs per second"},
-		{"schedules/due/memory", "peak live heap, in MB"},
+		{"schedules/due/memory", "peak live heap"},
 	}},
 	{"jobs-default", peerColumns, true, []line{
 		{"enqueue", enqueueLabel},
