@@ -54,6 +54,8 @@ type Summary struct {
 	UpdatedAt, FinishedAt time.Time
 	// PausedAt is when Store.Pause paused the execution, or zero if it is not paused.
 	PausedAt time.Time
+	// PausedAfterRestore means that the pause comes from the command "mongostore after-restore -pause", and not from Store.Pause.
+	PausedAfterRestore bool
 	// Err is a *DamagedError if the document is unreadable, and only ID is set then. Otherwise it is nil.
 	Err error
 
@@ -206,7 +208,7 @@ func decodeSummary(r *document.Reader) Summary {
 	return Summary{
 		ID: r.ID, DefinitionID: row.DefinitionID, ParentID: row.ParentID, Status: row.Status, Outcome: row.Outcome, ActivePath: row.ActivePath,
 		Version: version, UpdatedAt: timeOrZero(row.Updated), FinishedAt: timeOrZero(row.Finished),
-		PausedAt: pausedAt(r.Document()), labels: labels,
+		PausedAt: pausedAt(r.Document()), PausedAfterRestore: document.IsPausedAfterRestore(r.Document()), labels: labels,
 	}
 }
 

@@ -20,7 +20,8 @@ import (
 // leaves a gap in the numbers. It uses the system clock, not Config.Clock.
 //
 // Call it on your own Store, and on the Engine.Store of each workflow queue. Package outbox needs no such call. Without AfterRestore, a
-// store notices a restore only if a counter is missing or is below a stored sequence number.
+// store notices a restore only if a counter is missing or is below a stored sequence number. AfterRestore pauses no workflow run; for
+// that, see docs/runbook.md#restoring-a-backup.
 //
 // Returns ErrInvalid if ctx has an open transaction. After any other error, call it again.
 func (s *Store) AfterRestore(ctx context.Context) error {
@@ -34,6 +35,16 @@ func (s *Store) AfterRestore(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// PauseAfterRestore is like Pause, and sets Summary.PausedAfterRestore.
+func (q adminQueries) PauseAfterRestore(ctx context.Context, id string) (bool, error) {
+	return q.changeSchedule(ctx, "pause", id, q.documentRules.PauseAfterRestore)
+}
+
+// ResumeAfterRestore is like Resume, but ends only a pause of PauseAfterRestore.
+func (q adminQueries) ResumeAfterRestore(ctx context.Context, id string) (bool, error) {
+	return q.changeSchedule(ctx, "resume", id, q.documentRules.ResumeAfterRestore)
 }
 
 func (s *Store) restartCounter(ctx context.Context, kind document.Kind) error {

@@ -26,6 +26,8 @@ type activation struct {
 	initial *run // the run as the activation first loaded it; never changed
 	beganAt time.Time
 
+	hasDeletedOrphans bool // set before any branch starts
+
 	// These parts have locks of their own.
 	history          *runlog.History
 	view             runView
@@ -90,7 +92,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.loadState(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	if a.wasWokenBeforeStartTime() {
+	if a.deleteOrphans(); a.wasWokenBeforeStartTime() {
 		return a.resetToUnstarted()
 	}
 	if err := a.cancelIfParentEnded(); err != nil {

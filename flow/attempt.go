@@ -99,6 +99,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 		a.attempts.noteFailure(s)
 	}
 	if isCounted && try.isFinalFailure(err) {
+		a.log.Info("flow: step failed and will not be retried",
+			"run", c.RunID(), "step", s.name, "attempt", try.number, "error", err, "idempotency_key", try.id().key())
 		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may hide the step's code too
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: message, Attempts: try.number}
 		cp.StreamAttempt, cp.Role = try.streamAttemptID, s.role
@@ -109,7 +111,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	}
 	delay := runner.NewRetryPolicy(-1, 0, s.Backoff).Delay(a.log, try.number, err)
 	a.log.Info("flow: step failed and will be retried",
-		"run", c.RunID(), "step", s.name, "attempt", try.number, "again_in", delay, "error", err)
+		"run", c.RunID(), "step", s.name, "attempt", try.number, "again_in", delay, "error", err, "idempotency_key", try.id().key())
 	s.state.Until = roundUpForTimer(a.now().Add(delay))
 	c.cancelGuard.attemptFailed()
 	a.calls.setPending(s.checkpointName, s.state)
@@ -157,12 +159,10 @@ func (a *activation) newStepInfo(step string, attempt int) StepInfo {
 	return StepInfo{RunID: r.ID, Workflow: r.DefinitionID, Step: step, Attempt: attempt, Carried: maps.Clone(r.Carried)}
 }
 
+func (t *attempt) id() stepID { return stepID{t.branch.activation.generationID(), t.checkpointName} }
+
 func (t *attempt) withStepID(ctx context.Context) context.Context {
-	id := stepID{t.branch.activation.generationID(), t.name}
-	if t.role == runformat.UndoRole {
-		id.name += "\x00" // no valid name has a NUL, so a step named "undo charge" has another idempotency key
-	}
-	return context.WithValue(mongox.InHandler(ctx), stepContextKey{}, id)
+	return context.WithValue(mongox.InHandler(ctx), stepContextKey{}, t.id())
 }
 
 func (t *attempt) call(ctx context.Context) error {

@@ -144,7 +144,7 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 }
 
 // Delete removes a finished run and its checkpoints, which frees the ID. If deleting the checkpoints fails, Delete
-// returns the error, and an engine deletes them at most about a week after Options.Retention has passed.
+// returns the error, and an engine deletes them at most about a week after Options.Retention has passed. Children stay; see Erase.
 //
 // Returns ErrNotFound, or ErrConflict if the run is unfinished, or has yet to notify its parent, cancel its children or free a slot.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
@@ -153,26 +153,34 @@ func (e *Engine) Delete(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	r, stored, err := e.inspect(ctx, id)
-	switch {
-	case err != nil:
+	r, err := e.checkDeletable(ctx, id)
+	if err != nil {
 		return err
-	case !runformat.IsFinished(r.Status):
-		return fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
-	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
-		return fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)
-	case admin.HasChildrenToCancel(stored):
-		return fmt.Errorf("%w: run %q has yet to cancel its children", mongostore.ErrConflict, id)
-	}
-	if keepsSlots, err := e.stillHoldsSlots(ctx, r); err != nil {
-		return err
-	} else if keepsSlots {
-		return fmt.Errorf("%w: run %q keeps a slot of a limit until its steps have returned or its lease has expired", mongostore.ErrConflict, id)
 	}
 	if err := e.runs.Delete(ctx, id, r.Version); err != nil {
 		return err
 	}
 	return e.orphanCleaner.DeleteRun(ctx, id, &r.State)
+}
+
+// checkDeletable reads a run as inspect does, and returns ErrConflict if the run or its relatives still need its document.
+func (q *queue) checkDeletable(ctx context.Context, id string) (*run, error) {
+	r, stored, err := q.inspect(ctx, id)
+	switch {
+	case err != nil:
+		return nil, err
+	case !runformat.IsFinished(r.Status):
+		return nil, fmt.Errorf("%w: run %q is %s; cancel or terminate it first", mongostore.ErrConflict, id, r.Status)
+	case slices.ContainsFunc(pendingAndDeadEntries(stored), isNotifyEvent):
+		return nil, fmt.Errorf("%w: run %q has yet to notify its parent", mongostore.ErrConflict, id)
+	case admin.HasChildrenToCancel(stored):
+		return nil, fmt.Errorf("%w: run %q has yet to cancel its children", mongostore.ErrConflict, id)
+	}
+	keepsSlots, err := q.stillHoldsSlots(ctx, r)
+	if keepsSlots {
+		err = fmt.Errorf("%w: run %q keeps a slot of a limit until its steps have returned or its lease has expired", mongostore.ErrConflict, id)
+	}
+	return r, err
 }
 
 func isNotifyEvent(entry mongostore.Entry) bool {

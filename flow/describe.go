@@ -48,6 +48,15 @@ type Description struct {
 	//
 	// Steps that an engine of release 3 or 4 executed are not listed either, because those releases do not record IgnoreCancel.
 	UnreachedPayments []string
+	// Period is the number of the described period, and EndedPeriods are those that Options.KeepPeriods has kept, oldest first.
+	Period       int
+	EndedPeriods []Period
+	// MissingCheckpoints is how many checkpoints of an ended period are gone, for example because an engine of release 5 has deleted them.
+	// Checkpoints and Actions are then incomplete.
+	MissingCheckpoints int
+
+	generation generationID
+	keysByCall map[string]string // of the calls that have a checkpoint
 }
 
 // ActionInfo describes a call of Action.Do.
@@ -141,14 +150,41 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	if err != nil {
 		return nil, err
 	}
+	return e.describeCurrent(ctx, r, stored)
+}
+
+func newDescription(r *run, stored *mongostore.Inspection) *Description {
+	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), Period: r.PeriodNumber()}
+	for _, p := range r.EndedPeriods {
+		d.EndedPeriods = append(d.EndedPeriods, Period{p.Number, p.StartedAt, p.EndedAt, p.EndedBy, p.Status})
+	}
+	return d
+}
+
+// describeCheckpoints adds the checkpoints of a generation, with their actions and keys.
+func (d *Description) describeCheckpoints(e *Engine, all []*checkpoint, status string, state *runformat.GenerationState, lacksKeys bool) {
+	d.generation, d.keysByCall = generationID{Generation: state.Generation, Run: d.Summary.ID}, map[string]string{}
+	for _, cp := range all {
+		d.Checkpoints = append(d.Checkpoints, Checkpoint{
+			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration,
+			Resolved: cp.Resolved, Recovered: cp.Recovered, engine: e, runID: d.Summary.ID, data: cp.Data,
+		})
+		d.keysByCall[cp.Name] = keyOfCheckpoint(d.generation, cp, lacksKeys)
+	}
+	for _, action := range runlog.NewHistory(d.generation, all).Actions(status, state) {
+		d.Actions = append(d.Actions, ActionInfo(action))
+		d.keysByCall[runformat.ActionKind.Call(action.Step)] = d.IdempotencyKey(runformat.StepCall(action.Step, state.Resumes[action.Step]))
+	}
+}
+
+func (e *Engine) describeCurrent(ctx context.Context, r *run, stored *mongostore.Inspection) (*Description, error) {
 	checkpoints, err := e.checkpoints.Read(ctx, r.generationID())
 	if err != nil {
 		return nil, err
 	}
-	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), UnreachedPayments: slices.Sorted(maps.Keys(r.UnreachedPayments))}
-	for _, action := range runlog.NewHistory(r.generationID(), checkpoints).Actions(r.Status, &r.GenerationState) {
-		d.Actions = append(d.Actions, ActionInfo(action))
-	}
+	d, id := newDescription(r, stored), stored.Summary.ID
+	d.UnreachedPayments = slices.Sorted(maps.Keys(r.UnreachedPayments))
+	d.describeCheckpoints(e, checkpoints, r.Status, &r.GenerationState, r.LacksKeys())
 	for _, attempt := range r.FailedAttempts {
 		d.FailedAttempts = append(d.FailedAttempts, Attempt(attempt))
 	}
@@ -164,10 +200,6 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	}
 	consumed := map[int64]bool{}
 	for _, cp := range checkpoints {
-		d.Checkpoints = append(d.Checkpoints, Checkpoint{
-			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration,
-			Resolved: cp.Resolved, Recovered: cp.Recovered, engine: e, runID: id, data: cp.Data,
-		})
 		consumed[cp.Signal] = true
 		delete(r.Calls, cp.Name)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"regexp"
 	"strings"
@@ -51,6 +52,10 @@ type Options struct {
 	// Retention is how long a finished run and its checkpoints are kept, by Config.Clock. The default is 30 days.
 	// A negative value keeps them forever. The shortest value among the running engines of a queue applies.
 	Retention time.Duration
+	// KeepPeriods is how many ended periods each run keeps for DescribePeriod, from 0 to 100. A period ends with ContinueAsNew, a rerun or a
+	// rewind. With the default of 0, its checkpoints are then deleted. Kept periods are deleted with their run, and no replay reads them.
+	// Set it in every engine that executes runs, because a run applies the value of the engine that executed it last.
+	KeepPeriods int
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
@@ -149,6 +154,9 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	}
 	if !validQueueName.MatchString(opts.Queue) {
 		return nil, invalid("Options.Queue", "must have only ASCII letters and digits")
+	}
+	if opts.KeepPeriods < 0 || opts.KeepPeriods > maxKeptPeriods {
+		return nil, invalid("Options.KeepPeriods", fmt.Sprintf("must be from 0 to %d, got %d", maxKeptPeriods, opts.KeepPeriods))
 	}
 	opts.Workers, opts.Retention = cmp.Or(opts.Workers, defaultWorkers), cmp.Or(opts.Retention, defaultRetention)
 	q, err := openQueue(root, opts.Queue)

@@ -193,6 +193,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 		r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return s.Number <= a.signals.lastTaken })
 	})
 	next.InheritedCancel = r.Cancel
+	r.endPeriod(runformat.EndedByContinue, next.Generation, a.history.Count(), a.now())
 	r.GenerationState = next
 	r.Restarts++
 	r.activate(ch)
@@ -252,16 +253,11 @@ func (a *activation) afterCommit(r, finished *run, o outcome) {
 	case finished != nil: // callers of Result keep waiting, because the sender of the signal expects the new run's result
 		a.callOnFinish(a.queue, finished)
 		a.warnIfReplacedRunFailed(finished.Header)
-		a.cleanUpAfterRerun(a.ctx, r, a.generationID())
+		a.nudgeLimitIfQueued(a.ctx, r)
 	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
-	default:
-		if o.sawCancel {
-			a.cfg.Logger.Warn("flow: ContinueAsNew has ended a cancellation; to stop the run, return ErrCancelled or use Terminate",
-				"run", r.ID, "workflow", r.DefinitionID, "call", r.CancelReceipt.Call)
-		}
-		if err := a.orphanCleaner.Delete(a.ctx, a.generationID()); err != nil {
-			a.log.Warn("flow: failed to delete checkpoints after ContinueAsNew; they are kept until the retention ends", "run", r.ID, "error", err)
-		}
+	case o.sawCancel:
+		a.cfg.Logger.Warn("flow: ContinueAsNew has ended a cancellation; to stop the run, return ErrCancelled or use Terminate",
+			"run", r.ID, "workflow", r.DefinitionID, "call", r.CancelReceipt.Call)
 	}
 }

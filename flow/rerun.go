@@ -5,9 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	"go.mongodb.org/mongo-driver/v2/mongo"
-
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
 	"github.com/execstore/mongostore/internal/runformat"
 )
 
@@ -48,12 +47,11 @@ func (w *Workflow[In, Out]) SignalWithStart(
 // startOrReplace stores fresh as a new run, unless an unfinished run has its ID. In either case, it adds the signal s if s is not nil.
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e, r := w.engine, new(run)
-	var replaced generationID
 	var dropped []signal
-	var replacedHeader mongostore.Header
+	var replaced mongostore.Header
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
-		replaced, replacedHeader, dropped = generationID{}, mongostore.Header{}, nil
+		replaced, dropped = mongostore.Header{}, nil
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
 		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
@@ -61,7 +59,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		case r.ParentID != "":
 			return invalid("id", "must not belong to a child")
 		case starts:
-			replaced, replacedHeader = r.generationID(), r.Header
+			replaced = r.Header
 			err = e.replaceRun(ctx, r, ch, fresh)
 		case s == nil:
 			return errUnchanged
@@ -77,7 +75,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	})
 	switch err = ignoreErrUnchanged(err); {
 	// The signals inherited from the old run leave no space for s. Start the new run without s, so that it reads them and a retry can succeed.
-	case errors.Is(err, ErrTooManySignals) && !replaced.Generation.IsZero():
+	case errors.Is(err, ErrTooManySignals) && replaced.Version > 0:
 		_, rerunErr := w.startOrReplace(ctx, fresh, nil, "")
 		return nil, errors.Join(err, rerunErr)
 	case err != nil:
@@ -86,8 +84,8 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
 	}
 	e.warnOfDroppedSignals(r.ID, dropped)
-	e.warnIfReplacedRunFailed(replacedHeader)
-	e.cleanUpAfterRerun(ctx, r, replaced)
+	e.warnIfReplacedRunFailed(replaced)
+	e.nudgeLimitIfQueued(ctx, r)
 	h := w.Handle(r.ID)
 	h.minVersion = r.Version
 	return h, nil
@@ -99,21 +97,25 @@ func (e *Engine) warnIfReplacedRunFailed(replaced mongostore.Header) {
 	}
 }
 
-// replaceRun overwrites r, which is finished or not stored yet, with fresh. It keeps r's stream and unread signals from SignalWithStart.
-func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
+// replaceRun overwrites r, which is finished or not stored yet, with fresh. It keeps r's stream, ended periods and unread signals from
+// SignalWithStart.
+func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
-	stream, err := q.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
+	stream, err := e.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
 	if err != nil {
 		return err
 	}
 	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
-	r.Stream, r.UnreachedPayments, r.Requests = stream, old.UnreachedPayments, old.requestsAfterRerun(q.clock.Now().UTC())
+	r.Stream, r.UnreachedPayments, r.Requests = stream, old.UnreachedPayments, old.requestsAfterRerun(e.now())
 	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
 	if old.Version > 0 {
-		r.Restarts = old.Restarts + 1
+		if err := e.endPeriodByRerun(ctx, &old, fresh); err != nil {
+			return err
+		}
+		r.Restarts, r.KeepPeriods, r.EndedPeriods, r.Orphans = old.Restarts+1, old.KeepPeriods, old.EndedPeriods, old.Orphans
 	}
 	if slices.ContainsFunc(old.Signals, isDecodableStartSignal) {
-		unread, err := q.unreadSignals(ctx, &old)
+		unread, err := e.unreadSignals(ctx, &old)
 		if err != nil {
 			return err
 		}
@@ -123,23 +125,23 @@ func (q *queue) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, 
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {
-		r.beginOrDelay(ch, q.clock.Now())
+		r.beginOrDelay(ch, e.clock.Now())
 	}
 	return nil
 }
 
-// cleanUpAfterRerun nudges the new run's limit, and deletes the checkpoints of the replaced generation, if there is one. In a transaction
-// it leaves the checkpoints to the hourly cleanup, because the old run still needs them after an abort.
-func (e *Engine) cleanUpAfterRerun(ctx context.Context, r *run, replaced generationID) {
-	isInTransaction := mongo.SessionFromContext(ctx) != nil
+func (e *Engine) endPeriodByRerun(ctx context.Context, old, fresh *run) (err error) {
+	var checkpoints int
+	if e.raiseKeepPeriods(old); old.KeepPeriods > 0 {
+		checkpoints, err = e.checkpoints.Count(mongox.WithoutSession(ctx), old.generationID())
+	}
+	old.endPeriod(runformat.EndedByRerun, fresh.Generation, checkpoints, e.now())
+	return err
+}
+
+func (e *Engine) nudgeLimitIfQueued(ctx context.Context, r *run) {
 	if r.isQueued() {
 		e.nudgeLimitAfterStart(ctx, r.Ticket)
-	}
-	if replaced.Generation.IsZero() || replaced == r.generationID() || isInTransaction {
-		return
-	}
-	if err := e.orphanCleaner.Delete(ctx, replaced); err != nil {
-		e.log.Warn("flow: failed to delete the checkpoints of a replaced run; they are kept until the retention ends", "run", r.ID, "error", err)
 	}
 }
 

@@ -90,7 +90,7 @@ func (w *rewind) planRepeat(ctx context.Context, last runformat.Rewind) error {
 		return cmp.Or(err, refuse("an earlier rewind of run %q has dropped %q; rewind to one of its current checkpoints", w.run.ID, last.From))
 	}
 	w.preview.IsRepeat, w.kept = true, w.history
-	w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, last) }
+	w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, w.run) }
 	return w.planDescendants(ctx)
 }
 
@@ -157,7 +157,7 @@ func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	r, ch := *w.run, mongostore.Changes{}
 	// Date the generation ahead, so that no scan for orphans deletes the copies before the commit.
 	next := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
-	for series := range slices.Chunk(slices.Collect(maps.Values(w.kept.All())), maxCopiesPerInsert) {
+	for series := range slices.Chunk(w.copyKept(), maxCopiesPerInsert) {
 		if err := w.checkpoints.InsertInOrder(ctx, next, series); err != nil {
 			return err
 		}
@@ -173,12 +173,26 @@ func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	if err := w.commit(ctx, &r, ch); err != nil {
 		return err
 	}
-	return w.deleteDropped(ctx, r.Rewound)
+	return w.deleteDropped(ctx, &r)
+}
+
+// copyKept returns the kept checkpoints. Each step records its key, or Describe would report one that the service has never seen.
+func (w *rewind) copyKept() (copies []*checkpoint) {
+	for _, cp := range w.kept.All() {
+		copied := *cp
+		if isStepName(cp.Name) {
+			copied.EarlierKey = cmp.Or(keyOfCheckpoint(w.history.ID, cp, w.run.LacksKeys()), unknownKey)
+		}
+		copies = append(copies, &copied)
+	}
+	return copies
 }
 
 // resetState moves r to the next generation, without the state that depends on the dropped checkpoints.
 func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	old := w.run
+	w.raiseKeepPeriods(r)
+	r.endPeriod(runformat.EndedByRewind, next, len(w.stored), w.now())
 	r.GenerationState = runformat.GenerationState{
 		Generation: next, Input: old.Input, InheritedCancel: old.InheritedCancel, Resumes: old.Resumes, ResumedChildren: old.ResumedChildren,
 		ChildQueues: old.ChildQueues, SignalsBefore: old.SignalsBefore, UnreadBefore: old.UnreadBefore, Maps: old.Maps, Calls: old.Calls,
@@ -192,7 +206,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	}
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
 	r.Exceptions = w.exceptionsAfterRewind(next)
-	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations()}
+	r.Rewound = runformat.Rewind{ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {
 			*validIn = next
@@ -213,10 +227,9 @@ func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 	r.packIfNearlyFull()
 }
 
-// deleteDropped deletes the dropped children and the old generation. After a crash here, createChild and the scan for orphans do so.
-func (w *rewind) deleteDropped(ctx context.Context, done runformat.Rewind) error {
-	old := generationID{Generation: done.Earlier[len(done.Earlier)-1], Run: w.run.ID}
-	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.Delete(ctx, old)); err != nil {
+// deleteDropped deletes the dropped children and generations of the rewound run r. After a crash here, r's next activations do so.
+func (w *rewind) deleteDropped(ctx context.Context, r *run) error {
+	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.DeleteGenerations(ctx, r.ID, r.Orphans)); err != nil {
 		return fmt.Errorf("flow: run %q is rewound; repeat the rewind to delete its dropped children and checkpoints: %w", w.run.ID, err)
 	}
 	return nil

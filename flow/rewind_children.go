@@ -68,12 +68,8 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 	return children, nil
 }
 
-func (w *rewind) planDescendant(ctx context.Context, d *descendant) (err error) {
-	var isLeased bool
-	// A terminated run may still be in a step. FailedIn rules that out only until Resume, which does not clear it.
-	if d.Status == runformat.Failed && (d.FailedIn != d.Generation || d.WasResumed()) {
-		_, isLeased, err = d.queue.leases.CheckPause(ctx, d.ID)
-	}
+func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
+	isLeased, err := d.queue.mayStillExecute(ctx, &d.run)
 	switch {
 	case err != nil:
 	case !runformat.IsFinished(d.Status) || isLeased:
@@ -85,6 +81,14 @@ func (w *rewind) planDescendant(ctx context.Context, d *descendant) (err error) 
 		w.kept.Add(d.resultForParent(runformat.ChildCall(d.ID, d.Parent.Resumes), w.now()))
 	}
 	return err
+}
+
+// mayStillExecute reports whether a terminated run may still be in a step. FailedIn rules that out only until Resume, which keeps it.
+func (q *queue) mayStillExecute(ctx context.Context, r *run) (isLeased bool, err error) {
+	if r.Status == runformat.Failed && (r.FailedIn != r.Generation || r.WasResumed()) {
+		_, isLeased, err = q.leases.CheckPause(ctx, r.ID)
+	}
+	return isLeased, err
 }
 
 // checkChildren refuses to repeat a child that has had a successful action, or whose history is incomplete and may hide one. It also

@@ -20,6 +20,7 @@ func (a *activation) applyProgressLocked(r *run) {
 	a.maps.applyLocked(r)
 	a.children.applyLocked(r)
 	a.applyChildWaitsLocked(r)
+	a.applyPeriods(r)
 	a.calls.applyLocked(r, a.initial)
 	a.position.markAddedCallsLocked(r.Calls)
 	a.position.markReachedCallsLocked(r.Calls)

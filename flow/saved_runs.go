@@ -43,6 +43,7 @@ type savedCheckpoint struct {
 	KeptSteps     []string           `json:"-"`
 	Resolved      bool               `json:"resolved,omitempty"`
 	Recovered     bool               `json:"recovered,omitempty"`
+	EarlierKey    string             `json:"key,omitempty"`
 	runformat.Origin
 }
 

@@ -107,9 +107,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	var replaced generationID
-	restarted := new(run)
-	err = e.updateInto(ctx, id, restarted, mongostore.UpdateOptions{}, func(r *run, ch *mongostore.Changes) error {
+	err = e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
 		last, isSchedule := runformat.LastScheduledTime(r.Input)
 		switch {
 		case r.DefinitionID != id || !isSchedule || r.Status == runformat.Done:
@@ -117,7 +115,6 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		case !runformat.IsFinished(r.Status):
 			return errUnchanged
 		}
-		replaced = r.generationID()
 		planned, since, err := e.readPlannedTime(ctx, r, last)
 		if err != nil {
 			return err
@@ -127,8 +124,5 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
 		return e.replaceRun(ctx, r, ch, fresh)
 	})
-	if err == nil {
-		e.cleanUpAfterRerun(ctx, restarted, replaced)
-	}
 	return ignoreErrUnchanged(err)
 }

@@ -3,9 +3,6 @@ package flow
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"fmt"
 	"time"
 
 	"github.com/execstore/mongostore/internal/runformat"
@@ -151,25 +148,6 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 	}
 	cp, err := c.callStep(s, opts)
 	return decodeCallResult[T](c, cp, err)
-}
-
-// IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
-// key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew, Rewind or a rerun,
-// and when the ID of a deleted run is used again.
-func IdempotencyKey(ctx context.Context) string {
-	id, ok := ctx.Value(stepContextKey{}).(stepID)
-	if !ok {
-		return ""
-	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%s", id.Generation.Hex(), id.Run, id.name))
-	return hex.EncodeToString(sum[:16])
-}
-
-type stepContextKey struct{}
-
-type stepID struct {
-	generationID
-	name string
 }
 
 // step is a call of Step, Do, Transaction or Action.Do, or the undo of an action.

@@ -45,6 +45,8 @@ type runPage struct {
 	MoreSlots           int
 	StepsByActionState  map[string][]string
 	Chart               stepChart
+	Periods             []periodRow // newest first
+	EndedPeriod         string      // the number of the period that Chart shows; empty for the current one
 	Input, Result       payloadView
 	Published           payloadView       // from SetState
 	Signals             []unreadSignalRow // the oldest unread signals
@@ -80,6 +82,9 @@ type unreadSignalRow struct {
 func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
 	if m.runs.err != nil {
 		return page, m.runs.err
+	}
+	if r.query.Get("period") != "" {
+		return m.loadPeriod(r, page, execution)
 	}
 	p := &runPage{executionPage: execution, Parent: m.linkToRun(execution.Stored.Parent.Queue, execution.Summary.ParentID)}
 	page.templateName, page.templateData = "run", p
@@ -126,6 +131,7 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
 	p.CanResume = runquery.ResumeVerdict(runquery.ConditionOf(p.Inspection)).ChangesRun()
 	p.Rewound = r.newTimeView(p.Stored.CurrentRewind().At)
+	p.Periods = newPeriodRows(r, d)
 	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
 	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))

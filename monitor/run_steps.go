@@ -33,6 +33,7 @@ type stepRow struct {
 	Bar          axisRange
 	Value, Input payloadView
 	Action       flow.ActionInfo // zero, like Input, unless the call is an action
+	Key          string          // the idempotency key, if the call has one
 	RewindTo     string          // the name of the call's checkpoint, if it has one
 
 	IsResolved, IsRecovered, FollowsRewind bool
@@ -119,7 +120,7 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 		first = latest
 	}
 	chart := stepChart{First: first, Last: min(first-1+rowsPerPage, len(calls)), Total: len(calls)}
-	chart.setPageLinks(run.ID)
+	chart.setPageLinks(run.ID, run.EndedPeriod)
 	all, calls := calls, calls[chart.First-1:chart.Last]
 	if len(calls) == 0 {
 		return chart, nil
@@ -139,6 +140,7 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	for i, call := range calls {
 		row := m.newStepRow(run, call)
 		m.setAction(&row, run, d)
+		row.Key = d.IdempotencyKey(call.name)
 		row.setGap(run, call, all[:first-1+i])
 		row.Start, row.Bar = r.newTimeView(call.start), chart.Axis.bar(call.period)
 		chart.Rows = append(chart.Rows, row)
@@ -164,13 +166,15 @@ func (row *stepRow) setGap(run *runPage, call runCall, earlier []runCall) {
 	row.FollowsRewind = run.Rewound.IsSet() && isAfterRewind(call) && !slices.ContainsFunc(earlier, isAfterRewind)
 }
 
-func (c *stepChart) setPageLinks(id string) {
-	urlFrom := func(first int) string { return pageURL("execution", "id", id, "from", strconv.Itoa(first)) }
+func (c *stepChart) setPageLinks(id, period string) {
+	urlFrom := func(first int) string {
+		return pageURL("execution", "id", id, "period", period, "from", strconv.Itoa(first))
+	}
 	if c.First > 1 {
 		c.Oldest, c.Earlier = urlFrom(1), urlFrom(max(c.First-rowsPerPage, 1))
 	}
 	if c.Last < c.Total {
-		c.Later, c.Latest = urlFrom(c.Last+1), pageURL("execution", "id", id)
+		c.Later, c.Latest = urlFrom(c.Last+1), pageURL("execution", "id", id, "period", period)
 	}
 }
 

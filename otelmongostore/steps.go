@@ -23,9 +23,10 @@ import (
 // If Cancel, Terminate or a timeout interrupts an attempt, its error does not count as a failure. The span then has the attribute
 // mongostore.flow.interrupted instead of an error status.
 //
-// A span has the attributes mongostore.flow.run.id, mongostore.flow.workflow, mongostore.flow.step and mongostore.flow.attempt. An error or
-// a panic sets the span's status and error.type. The spans of an action and its undo have the action's registered name in
-// mongostore.flow.action. The span of a Keep has no attempt number, and lists up to 100 steps in mongostore.flow.kept.
+// A span has the attributes mongostore.flow.run.id, mongostore.flow.workflow, mongostore.flow.step, mongostore.flow.attempt and
+// mongostore.flow.idempotency_key. An error or a panic sets the span's status and error.type. The spans of an action and its undo have the
+// action's registered name in mongostore.flow.action. The span of a Keep has no attempt number or key, and lists up to 100 steps in
+// mongostore.flow.kept.
 //
 // Waits have no span. No request starts a scheduled run, so each of its attempts starts a new trace.
 func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next func(context.Context) error) (err error) {
@@ -59,6 +60,9 @@ func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (conte
 		name, details = step.Step, append(details, action)
 	case step.Action != "":
 		name, details = "action "+step.Step, append(details, action)
+	}
+	if key := flow.IdempotencyKey(ctx); key != "" && len(step.Kept) == 0 {
+		details = append(details, attribute.String("mongostore.flow.idempotency_key", key))
 	}
 	options := []trace.SpanStartOption{
 		trace.WithAttributes(sanitizeAttributes(t.Attributes...)...),

@@ -155,13 +155,22 @@ var subcommandHelpDetails = map[string]string{
   IDs that only runs have imply -flow.
 `,
 	"repair": "  With -all, it reads every execution, and is safe while the application runs.\n",
-	"delete": "  Children are not deleted. A workflow run must have finished.\n",
+	"delete": "  Children are not deleted. A workflow run must have finished. See also erase.\n",
+	"erase": `  It lists the runs of all queues that it would delete, and refuses if one is
+  unfinished. After an error, repeat it.
+  Example: mongostore list -flow -label customer=42 -ids | mongostore erase -
+`,
+	"backdate": `  A wait ignores a signal that was sent after its deadline. If a restore has
+  lost a signal, send it again, and pass the time at which it was first sent.
+  Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
+`,
 	"setup": `  It sets up the execution store, or the store that -outbox, -flow or -queue
   selects. It is safe to repeat, and waits until the indexes are built.
   It includes the limits of a queue once an engine has declared one.
 `,
 	"after-restore": `  Run it before any process of the application starts. It covers the execution
   store and every workflow queue with the selected -prefix.
+  With workflows, add -pause, and follow docs/runbook.md#restoring-a-backup.
 `,
 }
 

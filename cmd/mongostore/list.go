@@ -13,6 +13,7 @@ type listFilter struct {
 	labels                              labelFlags
 	handlerName, eventKey, eventType    string
 	paused, finished, unreachedPayments bool
+	restored                            bool
 }
 
 type labelFlags map[string]string
@@ -44,6 +45,7 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 	flags.StringVar(&f.idPrefix, "begins", "", "only executions whose ID starts with `TEXT`")
 	flags.Var(f.labels, "label", "only executions with the label `KEY=VALUE`; repeatable")
 	flags.BoolVar(&f.paused, "paused", false, "only paused executions")
+	flags.BoolVar(&f.restored, "restored", false, "only runs that after-restore has paused; implies -flow")
 	flags.BoolVar(&f.finished, "finished", false, "only finished executions, the most recent first")
 	flags.BoolVar(&f.unreachedPayments, "unreached-payments", false, "only runs that returned without reaching a begun payment; implies -flow")
 	flags.StringVar(&f.handlerName, "handler", "", "with -outbox: only deliveries to handler `NAME`")

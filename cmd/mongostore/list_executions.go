@@ -24,6 +24,7 @@ type executionRow struct {
 	UpdatedAt  time.Time         `json:"updated_at,omitzero"`
 	FinishedAt time.Time         `json:"finished_at,omitzero"`
 	PausedAt   time.Time         `json:"paused_at,omitzero"`
+	Restored   bool              `json:"paused_after_restore,omitempty"`
 	Damage     string            `json:"damage,omitempty"`
 }
 
@@ -31,6 +32,7 @@ func newExecutionRow(s mongostore.Summary) executionRow {
 	row := executionRow{
 		ID: s.ID, Definition: s.DefinitionID, Parent: s.ParentID, Status: s.Status, Outcome: s.Outcome, ActivePath: s.ActivePath,
 		Labels: s.Labels(), Version: s.Version, UpdatedAt: s.UpdatedAt, FinishedAt: s.FinishedAt, PausedAt: s.PausedAt,
+		Restored: s.PausedAfterRestore,
 	}
 	if s.Err != nil {
 		row.Damage = s.Err.Error()
@@ -55,6 +57,8 @@ func (e executionRow) tableCells(a *app) []string {
 	switch {
 	case e.Damage != "":
 		status = "(damaged)"
+	case e.Restored:
+		status = joinWords([]string{status, "(paused after restore)"})
 	case !e.PausedAt.IsZero():
 		status = joinWords([]string{status, "(paused)"})
 	case a.useFlow && e.beginsWithLimitWait():
@@ -72,7 +76,8 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 		}
 		x.unlistedStatuses = slices.Clone(statuses)
 		opts := mongostore.ListOptions{
-			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels, Paused: f.paused,
+			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels,
+			Paused: f.paused || f.restored,
 		}
 		list := x.List
 		if f.finished {
@@ -80,6 +85,9 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 		}
 		for more := true; more; more = opts.Cursor != "" {
 			page, err := list(ctx, opts)
+			if err == nil && f.restored {
+				page.Items = slices.DeleteFunc(page.Items, func(s mongostore.Summary) bool { return !s.PausedAfterRestore })
+			}
 			if err == nil && f.unreachedPayments {
 				page.Items, err = x.runQueries().FilterByUnreachedPayments(ctx, page.Items)
 			}

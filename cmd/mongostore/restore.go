@@ -14,15 +14,31 @@ import (
 // restoredStore is the execution store or the store of a queue.
 type restoredStore struct {
 	*mongostore.Store
-	counters string // the name of its collection of counters
+	counters  string // the name of its collection of counters
+	queueName string
+	isQueue   bool
 }
 
-func afterRestoreCommand(*flag.FlagSet) commandFunc {
+func afterRestoreCommand(flags *flag.FlagSet) commandFunc {
+	pauses := flags.Bool("pause", false, "also pause all unfinished runs and schedules, and list those that need a check")
+	resumes := flags.Bool("resume", false, "only end the pauses that -pause has begun")
 	return func(ctx context.Context, a *app, _ []string) error {
-		if a.useOutbox {
+		switch {
+		case a.useOutbox:
 			return usageErrorf("after-restore cannot be used with -outbox, because the IDs of outbox events do not come from a counter")
+		case *pauses && *resumes:
+			return usageErrorf("-pause cannot be used with -resume")
 		}
 		stores, err := a.openAllStores(ctx)
+		switch {
+		case err != nil:
+		case *resumes:
+			return a.resumeRestoredRuns(ctx, stores)
+		case *pauses:
+			err = a.pauseRestoredRuns(ctx, stores)
+		case slices.ContainsFunc(stores, func(s restoredStore) bool { return s.isQueue }):
+			a.logf("without -pause, the restored workflow runs may repeat or undo effects; see docs/runbook.md#restoring-a-backup")
+		}
 		if err != nil {
 			return err
 		}
@@ -62,7 +78,8 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 	slices.Sort(collections)
 	for _, name := range collections {
 		prefix, isStore := strings.CutSuffix(name, "executions")
-		switch _, isQueue := a.queueWithPrefix(prefix); {
+		queueName, isQueue := a.queueWithPrefix(prefix)
+		switch {
 		case !isStore, isLimitsPrefix(prefix): // limits have no events or children
 			continue
 		case prefix != a.configPrefix && !isQueue:
@@ -75,7 +92,7 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 		if err != nil {
 			return nil, err
 		}
-		stores = append(stores, restoredStore{store, prefix + "counters"})
+		stores = append(stores, restoredStore{store, prefix + "counters", queueName, isQueue})
 	}
 	if len(stores) == 0 {
 		return nil, a.missingCollectionError(ctx, a.names.executions)

@@ -18,10 +18,16 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-func showCommand(*flag.FlagSet) commandFunc {
+func showCommand(flags *flag.FlagSet) commandFunc {
+	period := flags.Int("period", 0, "show the steps of the run's period `NUMBER`; implies -flow")
+	keyOf := flags.String("key-of", "", "print only the idempotency key of `CALL`, such as 'step charge', even if the run has not reached it; implies -flow")
 	return func(ctx context.Context, a *app, args []string) error {
 		if a.useOutbox {
 			return a.showEvent(ctx, args[0])
+		}
+		showsPeriod := *period != 0 || *keyOf != ""
+		if showsPeriod {
+			a.selectStore(true)
 		}
 		x, err := a.openExecutions(ctx)
 		if err != nil {
@@ -34,13 +40,18 @@ func showCommand(*flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		if showsPeriod {
+			return x.showPeriod(ctx, inspection.Summary.ID, *period, *keyOf)
+		}
 		d := newExecutionDetails(inspection, a.now())
 		readErr := inspection.Summary.Err // reported after the parts that could be read
 		if readErr == nil && x.engine != nil {
 			readErr = d.addRun(ctx, a, x.engine)
 		}
 		readErr = cmp.Or(readErr, d.addBlockedDescendants(ctx, x))
-		if !d.PausedAt.IsZero() {
+		if d.Restored {
+			d.Why = "paused after a restore; check its effects, then use " + a.suggest("resume", d.ID)
+		} else if !d.PausedAt.IsZero() {
 			d.Why = "paused for " + a.formatAge(d.PausedAt) + "; use " + a.suggest("resume", d.ID)
 		}
 		if a.jsonOutput {

@@ -36,6 +36,10 @@ type runDetails struct {
 	RewoundAt          time.Time           `json:"rewound_at,omitzero"`
 	RewoundTo          string              `json:"rewound_to,omitempty"`
 	Restarts           int64               `json:"restarts,omitempty"`
+	Period             int                 `json:"period"`
+	EndedPeriods       []periodRow         `json:"ended_periods,omitempty"`
+	MissingCheckpoints int                 `json:"missing_checkpoints,omitempty"`
+	KeysByCall         map[string]string   `json:"idempotency_keys,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 }
@@ -79,6 +83,54 @@ type pendingCall struct {
 	Until    time.Time `json:"until,omitzero"`
 }
 
+func newRunDetails(run *flow.Description) *runDetails {
+	d := &runDetails{
+		Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals, StartedAt: run.StartedAt,
+		UnreachedPayments: run.UnreachedPayments, StepsByActionState: map[string][]string{}, KeysByCall: map[string]string{},
+		Period: run.Period, MissingCheckpoints: run.MissingCheckpoints,
+	}
+	addKey := func(call string) {
+		if key := run.IdempotencyKey(call); key != "" {
+			d.KeysByCall[call] = key
+		}
+	}
+	for _, period := range run.EndedPeriods {
+		d.EndedPeriods = append(d.EndedPeriods, periodRow(period))
+	}
+	for _, call := range openActionCalls(run) {
+		addKey(call)
+	}
+	for _, action := range run.Actions {
+		d.StepsByActionState[action.State] = append(d.StepsByActionState[action.State], action.Step)
+	}
+	for _, attempt := range run.InProgress {
+		d.InProgress = append(d.InProgress, attemptRow(attempt))
+		addKey(attempt.Name)
+	}
+	for _, attempt := range run.FailedAttempts {
+		d.FailedAttempts = append(d.FailedAttempts, attemptRow(attempt))
+		addKey(attempt.Name)
+	}
+	for _, cp := range run.Checkpoints {
+		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
+		row.Resolved, row.Recovered = cp.Resolved, cp.Recovered
+		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
+		d.Checkpoints = append(d.Checkpoints, row)
+		addKey(cp.Name)
+	}
+	for _, call := range run.Pending {
+		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
+		addKey(call.Name)
+	}
+	for _, signal := range run.RejectedSignals {
+		d.RejectedSignals = append(d.RejectedSignals, rejectedSignal(signal))
+	}
+	for _, item := range run.Items {
+		d.Items = append(d.Items, newItemRow(item))
+	}
+	return d
+}
+
 // addRun adds the checkpoints and pending calls of the run that d describes.
 func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) error {
 	run, err := e.Describe(ctx, d.ID)
@@ -87,34 +139,8 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	}
 	var stored runformat.State
 	_ = json.Unmarshal(d.State, &stored) // Describe has reported any damage
-	d.runDetails = &runDetails{Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals}
-	d.StartedAt, d.Cancellation = run.StartedAt, a.explainCancellation(d.ID, d.Status, &stored)
-	d.UnreachedPayments, d.StepsByActionState = run.UnreachedPayments, map[string][]string{}
-	for _, action := range run.Actions {
-		d.StepsByActionState[action.State] = append(d.StepsByActionState[action.State], action.Step)
-	}
-	for _, attempt := range run.InProgress {
-		d.InProgress = append(d.InProgress, attemptRow(attempt))
-	}
-	for _, attempt := range run.FailedAttempts {
-		d.FailedAttempts = append(d.FailedAttempts, attemptRow(attempt))
-	}
-	for _, cp := range run.Checkpoints {
-		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
-		row.Resolved, row.Recovered = cp.Resolved, cp.Recovered
-		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
-		d.Checkpoints = append(d.Checkpoints, row)
-	}
-	for _, call := range run.Pending {
-		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
-	}
-	for _, signal := range run.RejectedSignals {
-		d.RejectedSignals = append(d.RejectedSignals, rejectedSignal(signal))
-	}
-	for _, item := range run.Items {
-		d.Items = append(d.Items, newItemRow(item))
-	}
-	d.limitByCall = map[string]string{}
+	d.runDetails = newRunDetails(run)
+	d.Cancellation, d.limitByCall = a.explainCancellation(d.ID, d.Status, &stored), map[string]string{}
 	for _, t := range waitingTicketsOf(d.State) {
 		d.limitByCall[t.CallName()] = t.Limit
 	}
@@ -218,37 +244,12 @@ func (d *runDetails) print(a *app) {
 	}
 	d.printEffects(a)
 	a.printJSONSection("published state", d.PublishedState)
-	if d.Restarts > 0 {
-		a.printf("\nrestarted %s by ContinueAsNew or Rerun; the earlier steps are not shown\n", pluralize(d.Restarts, "time", "times"))
-	}
-	if d.RewoundTo != "" {
-		a.printf("\nrewound to %s at %s; the dropped steps are not shown\n", shellQuoteID(d.RewoundTo), formatTime(d.RewoundAt))
-	}
-	a.printHeadingIfAny(len(d.Checkpoints), "checkpoints, oldest first")
-	omitted := max(len(d.Checkpoints)-maxRows, 0)
-	if omitted > 0 {
-		a.printf("... %d earlier; use -json to show all\n", omitted)
-	}
-	for _, cp := range d.Checkpoints[omitted:] {
-		summary := cp.Kind + " after " + formatDuration(time.Duration(cp.Seconds*float64(time.Second)))
-		if cp.Attempts > 1 {
-			summary += ", " + pluralize(cp.Attempts, "attempt", "attempts")
-		} else if cp.Kind == "action" || cp.Kind == "keep" {
-			summary = "recorded"
-		} else if ms, err := json.Number(cp.Value).Int64(); err == nil && runformat.ParseCall(cp.Name).Kind == runformat.NowKind {
-			summary, cp.Value = "returned "+formatTime(time.UnixMilli(ms)), nil
-		}
-		if cp.Resolved {
-			summary += ", resolved by an operator"
-		} else if cp.Recovered {
-			a.printf("(recovered from a crash, a lost lease or a database error)\n")
-		}
-		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary, cp.Error+string(cp.Value))
-	}
+	d.printEndedPeriods(a)
+	d.printCheckpoints(a)
 	d.printAttempts(a)
 	a.printHeadingIfAny(len(d.PendingCalls), "pending calls")
 	for _, call := range d.PendingCalls {
-		a.printCall(formatCallName(call.Name)+"  "+call.summary(a), call.Error)
+		a.printCall(formatCallName(call.Name)+"  "+call.summary(a)+d.keySuffix(call.Name), call.Error)
 		if limit, ok := d.limitByCall[call.Name]; ok {
 			a.printf("    see %s\n", a.commandForLimit("limits", limit))
 		}
@@ -273,6 +274,39 @@ func (d *runDetails) print(a *app) {
 	}
 }
 
+func (d *runDetails) printCheckpoints(a *app) {
+	const maxRows = 20
+	a.printHeadingIfAny(len(d.Checkpoints), "checkpoints, oldest first")
+	omitted := max(len(d.Checkpoints)-maxRows, 0)
+	if omitted > 0 {
+		a.printf("... %d earlier; use -json to show all\n", omitted)
+	}
+	for _, cp := range d.Checkpoints[omitted:] {
+		summary := cp.Kind + " after " + formatDuration(time.Duration(cp.Seconds*float64(time.Second)))
+		if cp.Attempts > 1 {
+			summary += ", " + pluralize(cp.Attempts, "attempt", "attempts")
+		} else if cp.Kind == "action" || cp.Kind == "keep" {
+			summary = "recorded"
+		} else if ms, err := json.Number(cp.Value).Int64(); err == nil && runformat.ParseCall(cp.Name).Kind == runformat.NowKind {
+			summary, cp.Value = "returned "+formatTime(time.UnixMilli(ms)), nil
+		}
+		if cp.Resolved {
+			summary += ", resolved by an operator"
+		} else if cp.Recovered {
+			a.printf("(recovered from a crash, a lost lease or a database error)\n")
+		}
+		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary+d.keySuffix(cp.Name), cp.Error+string(cp.Value))
+	}
+}
+
+// keySuffix returns the end of a call's line, with the call's idempotency key if it has one.
+func (d *runDetails) keySuffix(call string) string {
+	if key := d.KeysByCall[call]; key != "" {
+		return ", key " + key
+	}
+	return ""
+}
+
 func (d *runDetails) printEffects(a *app) {
 	if len(d.UnreachedPayments) > 0 {
 		a.printf("\nunreached payments; check whether they need undoing\n%s\n", escapeLine(strings.Join(d.UnreachedPayments, ", ")))
@@ -289,7 +323,8 @@ func (d *runDetails) printAttempts(a *app) {
 	}
 	a.printHeadingIfAny(len(d.InProgress), "steps in progress")
 	for _, attempt := range d.InProgress {
-		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At)), "")
+		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At))+
+			d.keySuffix(attempt.Name), "")
 	}
 }
 

@@ -79,6 +79,15 @@ func SnapshotStringExpr(name string, size int) bson.D {
 	return op("$let", bson.D{e("vars", op("at", op("$indexOfBytes", bson.A{text, prefix}))), e("in", member)})
 }
 
+// SnapshotArrayExpr finds the JSON text of the snapshot's first array with the given name, or "". The array must contain no other bracket.
+func SnapshotArrayExpr(name string) bson.D {
+	prefix, text := `"`+name+`":`, cond(hasType("$data", "string"), "$data", "")
+	start := op("$add", bson.A{"$$at", len(prefix)})
+	size := op("$subtract", bson.A{op("$indexOfBytes", bson.A{text, "]", start}), start})
+	array := op("$substrBytes", bson.A{text, start, op("$max", bson.A{0, op("$add", bson.A{size, 1})})})
+	return letExpr("at", op("$indexOfBytes", bson.A{text, prefix + "["}), cond(compare("$$at", "$gte", 0), array, ""))
+}
+
 // SnapshotString returns the string that SnapshotStringExpr has put into a field of doc, or "".
 func SnapshotString(doc bson.Raw, field string) string {
 	member, _ := rawbson.OptionalString(doc.Lookup(field))

@@ -139,7 +139,8 @@ type Row struct {
 // status, as in documents written by the Python library harel.
 var RowFields = bson.D{
 	e("version", 1), e("definition_id", 1), e("parent_id", 1), e("status", 1), e("outcome", 1), e("active_path", 1),
-	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("paused_at", 1), e("data", cond(isNullOrMissingExpr("$status"), "$data", removeField)),
+	e("labels", 1), e("updated_at", 1), e("finished_at", 1), e("paused_at", 1), e("restored_at", 1),
+	e("data", cond(isNullOrMissingExpr("$status"), "$data", removeField)),
 }
 
 // Row decodes the top-level summary fields or, if the document has none, takes them from its JSON snapshot.

@@ -56,6 +56,24 @@ func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
 }
 
+// PauseAfterRestore is like Pause, and marks the pause. The mark repeats the time, because the Resume of earlier releases leaves it behind.
+func (r *Rules) PauseAfterRestore(now float64) (conditions bson.D, update bson.A) {
+	conditions, update = r.Pause(now)
+	return conditions, append(update, op("$set", op("restored_at", now)))
+}
+
+// IsPausedAfterRestore reports whether PauseAfterRestore has begun the execution's current pause.
+func IsPausedAfterRestore(doc bson.Raw) bool {
+	mark := doc.Lookup("restored_at")
+	return mark.Type != 0 && mark.Equal(doc.Lookup("paused_at"))
+}
+
+// ResumeAfterRestore is like Resume, but leaves a pause that PauseAfterRestore has not begun.
+func (r *Rules) ResumeAfterRestore(now float64) (conditions bson.D, update bson.A) {
+	conditions, update = r.Resume(now)
+	return append(conditions, e("$expr", compare("$restored_at", "$eq", "$paused_at"))), update
+}
+
 // Resume returns the conditions and update that end a pause and any backoff. The duration of the pause is not counted
 // in how long an entry has been failing.
 func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
@@ -64,7 +82,7 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 		since := op("$min", bson.A{now, op("$add", bson.A{state + ".since", pausedFor})})
 		return cond(isTimeExpr(state+".since"), op("since", since), nil)
 	}
-	stages := bson.A{saveRevokedLeaseStage, updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", "paused_at")}
+	stages := bson.A{saveRevokedLeaseStage, updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", bson.A{"paused_at", "restored_at"})}
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 

@@ -13,6 +13,13 @@ type Rewind struct {
 	From    string          `json:"from"`
 	Except  []string        `json:"except,omitempty"` // sorted
 	Earlier []bson.ObjectID `json:"earlier"`          // the generations that rewinds have replaced, oldest first; kept children name them
+	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
+}
+
+// LacksKeys reports whether the rewind of an earlier release has begun the run's generation. Its copies of checkpoints look like new ones.
+func (s *State) LacksKeys() bool {
+	rewind := s.CurrentRewind()
+	return rewind.KeysIn != rewind.ValidIn
 }
 
 // CurrentRewind returns the zero value unless a rewind has begun the run's generation.

@@ -82,6 +82,10 @@ type State struct {
 	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
 	Rewound        Rewind       `json:"rewound,omitzero"`          // read it with CurrentRewind
 	Exceptions     Exceptions   `json:"exceptions,omitzero"`       // read it with CurrentExceptions
+
+	KeepPeriods  int             `json:"keep_periods,omitempty"`  // of the engine that last executed the run
+	EndedPeriods []EndedPeriod   `json:"ended_periods,omitempty"` // oldest first
+	Orphans      []bson.ObjectID `json:"orphans,omitempty"`       // dropped generations whose documents may still exist
 }
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.

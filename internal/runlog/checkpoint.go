@@ -73,6 +73,7 @@ type Checkpoint struct {
 	Action              string             // for KindAction, the registered name
 	KeptSteps           []string           // for KindKeep, the decoded Data
 	Resolved, Recovered bool               // as in flow.Checkpoint
+	EarlierKey          string             // the idempotency key of a step that a rewind has copied from an earlier generation
 	runformat.Origin
 }
 
@@ -97,7 +98,9 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	if cp.MapName != "" {
 		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.MapName), "begun", int64(cp.BegunItems))
 	}
-	for _, field := range [...][2]string{{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}} {
+	for _, field := range [...][2]string{
+		{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}, {"key", cp.EarlierKey},
+	} {
 		if name, text := field[0], field[1]; text != "" {
 			doc = bsoncore.AppendStringElement(doc, name, text)
 		}
@@ -149,7 +152,7 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	at, _ := doc.Lookup("at").TimeOK()
 	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
 	sentAt, _ := doc.Lookup("sent_at").TimeOK()
-	cp.SentAt = sentAt.UTC()
+	cp.SentAt, cp.EarlierKey = sentAt.UTC(), text("key")
 	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
 	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()
 	var reason string

@@ -27,6 +27,12 @@ func (s *Store) Read(ctx context.Context, g GenerationID) ([]*Checkpoint, error)
 	return all, err
 }
 
+// Count returns the number of checkpoints of a generation.
+func (s *Store) Count(ctx context.Context, g GenerationID) (int, error) {
+	docs, err := s.findAll(ctx, g.filter(), document.OnlyID)
+	return len(docs), err
+}
+
 func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint, error) {
 	if err != nil {
 		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.Run, err)

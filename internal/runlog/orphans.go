@@ -3,6 +3,7 @@ package runlog
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -51,13 +52,15 @@ func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
 
-// documentSets returns the generation and the log of a run. It leaves out those whose ObjectID is zero.
-func documentSets(id string, generation, origin bson.ObjectID) (sets []documentSet) {
-	if !generation.IsZero() {
-		sets = append(sets, GenerationID{generation, id})
+// documentSets returns the kept generations and the log of a run. It leaves out those whose ObjectID is zero.
+func documentSets(id string, run *runformat.State) (sets []documentSet) {
+	for _, generation := range run.KeptGenerations() {
+		if !generation.IsZero() {
+			sets = append(sets, GenerationID{generation, id})
+		}
 	}
-	if !origin.IsZero() {
-		sets = append(sets, logID{origin, id})
+	if run.Stream.Exists() {
+		sets = append(sets, logID{run.Stream.Origin, id})
 	}
 	return sets
 }
@@ -66,7 +69,7 @@ func documentSets(id string, generation, origin bson.ObjectID) (sets []documentS
 // text for the first "generation". That field must precede the run's labels and its parent link.
 func (c *OrphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
-	query.Fields = append(query.Fields.(bson.D), originField)
+	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField)
 	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
@@ -74,7 +77,10 @@ func (c *OrphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map
 	sets := make(map[string][]documentSet, len(docs))
 	for _, doc := range docs {
 		id := rawbson.String(doc.Lookup("_id"))
-		sets[id] = documentSets(id, objectIDIn(doc, "member"), originOf(doc))
+		var run runformat.State
+		run.Generation, run.Stream.Origin = objectIDIn(doc, "member"), originOf(doc)
+		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan handles damage
+		sets[id] = documentSets(id, &run)
 	}
 	return sets, nil
 }
@@ -131,7 +137,7 @@ func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (boo
 	case err != nil:
 		return false, err
 	}
-	own := documentSets(r.ID, r.Generation, r.Stream.Origin)
+	own := documentSets(r.ID, &r.State)
 	return !r.Generation.IsZero() && r.Generation != set.owner().Generation && !slices.Contains(own, set), nil
 }
 
@@ -153,12 +159,25 @@ func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) erro
 	return nil
 }
 
-// DeleteRun removes the checkpoints and the log of a run that has been deleted.
+// DeleteGenerations removes the checkpoints of generations that the run has dropped.
+func (c *OrphanCleaner) DeleteGenerations(ctx context.Context, id string, generations []bson.ObjectID) error {
+	var sets []documentSet
+	for _, generation := range generations {
+		sets = append(sets, GenerationID{generation, id})
+	}
+	return c.Delete(ctx, sets...)
+}
+
+// DeleteRun removes the checkpoints, the log and the orphans of a run that has been deleted, or that Erase has given an empty generation.
 //
 // The run must be deleted first, and an activation checks its run again after reading the checkpoints. Otherwise a stalled engine could
 // find the run without its checkpoints, and repeat its steps.
 func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
-	return c.Delete(ctx, documentSets(id, run.Generation, run.Stream.Origin)...)
+	sets := documentSets(id, run)
+	for _, orphan := range run.Orphans {
+		sets = append(sets, GenerationID{orphan, id}, logID{orphan, id})
+	}
+	return c.Delete(ctx, sets...)
 }
 
 func (c *OrphanCleaner) noteFailure(sets []documentSet) {

@@ -36,6 +36,8 @@ const objectIDTextSize = 24
 // originField projects the Stream.Origin of a run's snapshot, for originOf.
 var originField = bson.E{Key: "origin", Value: document.SnapshotStringExpr(runformat.StreamOriginMember, objectIDTextSize)}
 
+var endedPeriodsField = bson.E{Key: "periods", Value: document.SnapshotArrayExpr(runformat.EndedPeriodsMember)}
+
 func originOf(doc bson.Raw) bson.ObjectID { return objectIDIn(doc, originField.Key) }
 
 func objectIDIn(doc bson.Raw, field string) bson.ObjectID {

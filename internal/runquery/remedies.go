@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
@@ -181,6 +182,8 @@ type Control interface {
 	Preview(ctx context.Context, repair Repair) (Preview, error)
 	// Repair rewinds a run or resolves a step. It returns a Refusal if token is neither empty nor the current Preview.Token.
 	Repair(ctx context.Context, repair Repair, token string) error
+	// Backdate makes a run's stored signals with the given name count as sent at the given time, unless they were sent earlier.
+	Backdate(ctx context.Context, id, name string, at time.Time) error
 	// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot.
 	CheckSnapshot(id string, snapshot []byte) error
 }

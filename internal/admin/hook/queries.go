@@ -33,6 +33,8 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
 	ExtendClaimTimeout()
 	ExtendNextClaimTimeout()
+	PauseAfterRestore(ctx context.Context, id string) (bool, error)
+	ResumeAfterRestore(ctx context.Context, id string) (bool, error)
 }
 
 // DeliveryQueries are the admin queries of an outbox.Store.

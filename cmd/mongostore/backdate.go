@@ -1,0 +1,54 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"flag"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runquery"
+)
+
+func backdateCommand(*flag.FlagSet) commandFunc {
+	return func(ctx context.Context, a *app, args []string) error {
+		name := args[1]
+		at, err := parseCutoff(args[2], a.now())
+		if err != nil {
+			return usageErrorf("TIME %s", err)
+		}
+		return a.changeRuns(ctx, args[:1], runChange{
+			effectDescription: "count its unread signals " + shellQuoteID(name) + " as sent at " + formatTime(at),
+			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
+				return cmp.Or(checkUnfinished(ctx, x, run), a.checkBackdate(run, name, at))
+			},
+			perform: func(ctx context.Context, e *flow.Engine, id string) error {
+				return runquery.ControlOf(e).Backdate(ctx, id, name, at)
+			},
+		})
+	}
+}
+
+// checkBackdate refuses a change that would not help, because the operator would then resume a run that times out.
+func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Time) error {
+	var state runformat.State
+	_ = json.Unmarshal(run.Data, &state) // the engine reports damage
+	id := run.Summary.ID
+	switch {
+	case run.Summary.PausedAt.IsZero():
+		return cannotChange(a.nameItem(id)+" is not paused, so its wait may time out first", "use "+a.suggest("pause", id))
+	case !slices.ContainsFunc(state.Signals, func(s runformat.Signal) bool { return s.Name == name }):
+		return cannotChange(a.nameItem(id)+" has no unread signal "+shellQuoteID(name), "send it first; see `mongostore help signal`")
+	}
+	for _, call := range state.Calls {
+		deadline := cmp.Or(call.Until, state.Calls[call.Select].Until)
+		if call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
+			return cannotChange(a.nameItem(id)+" waits for the signal only until "+formatTime(deadline), "pass an earlier TIME")
+		}
+	}
+	return nil
+}

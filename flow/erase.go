@@ -1,0 +1,185 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/wait"
+)
+
+// RunRef identifies a run among all queues of a store.
+type RunRef struct {
+	// Queue is the run's Options.Queue, which is empty for the default queue.
+	Queue, ID string
+}
+
+// Erase deletes a finished run and all its descendants, with their checkpoints, ended periods and streams. It includes the children of
+// earlier periods, and those in every queue on which the database user has privileges. If the run itself has been deleted, Erase still
+// deletes the descendants that it has left. See docs/flow/erasing.md for the data that stays.
+//
+// After a crash or an error of the database, repeat the call. Until then, the remaining runs may have no steps, and cannot be resumed.
+//
+// Returns ErrConflict if one of the runs is unfinished, may still be executing a step, or has yet to notify its parent, cancel its children
+// or free a slot. Nothing is deleted then, unless that run has changed during the call.
+// Returns ErrNotFound if there is nothing to delete, and ErrDamaged if one of the runs cannot be read.
+// Returns ErrInvalid if id is invalid or ctx has an open transaction.
+func (e *Engine) Erase(ctx context.Context, id string) error {
+	ctx, err := validateIDAndContext(ctx, id)
+	if err != nil {
+		return err
+	}
+	levels, err := e.planErase(ctx, id)
+	if err != nil {
+		return err
+	}
+	for _, level := range levels { // parents first, so that no Resume finds only a part of its children
+		if err := forEachConcurrently(level, func(r *erasedRun) error { return e.detachCheckpoints(ctx, r) }); err != nil {
+			return err
+		}
+	}
+	for _, level := range slices.Backward(levels) { // children first, because a repeated call finds them through their parents
+		if err := forEachConcurrently(level, func(r *erasedRun) error { return r.delete(ctx) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// PreviewErase returns the runs that Erase would delete, each before its children, and changes nothing. It returns the errors of Erase.
+func (e *Engine) PreviewErase(ctx context.Context, id string) ([]RunRef, error) {
+	ctx, err := validateIDAndContext(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	levels, err := e.planErase(ctx, id)
+	var runs []RunRef
+	for _, r := range slices.Concat(levels...) {
+		runs = append(runs, r.ref())
+	}
+	return runs, err
+}
+
+// erasedRun is a run that Erase deletes.
+type erasedRun struct {
+	run
+	queue    *queue
+	children []*erasedRun
+}
+
+func (r *erasedRun) ref() RunRef { return RunRef{Queue: r.queue.name, ID: r.ID} }
+
+func forEachConcurrently(runs []*erasedRun, do func(*erasedRun) error) error {
+	errs := make([]error, len(runs))
+	wait.RunConcurrently(len(runs), func(i int) { errs[i] = do(runs[i]) })
+	return cmp.Or(errs...)
+}
+
+// planErase returns the runs to delete, by their depth in the tree.
+func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRun, _ error) {
+	queues, err := e.queries.QueueNames(ctx) // RunChild does not record its child's queue
+	if err != nil {
+		return nil, err
+	}
+	root := &erasedRun{queue: e.queue}
+	root.ID = id
+	isSeen := map[RunRef]bool{root.ref(): true} // reused IDs can make a run its own descendant
+	for level := []*erasedRun{root}; len(level) > 0; {
+		if err := forEachConcurrently(level, func(r *erasedRun) error { return e.checkAndReadChildren(ctx, r, queues) }); err != nil {
+			return nil, err
+		}
+		var next []*erasedRun
+		for _, parent := range level {
+			for _, child := range parent.children {
+				if !isSeen[child.ref()] {
+					isSeen[child.ref()], next = true, append(next, child)
+				}
+			}
+		}
+		levels, level = append(levels, slices.DeleteFunc(level, func(r *erasedRun) bool { return r.Version == 0 })), next
+	}
+	if len(slices.Concat(levels...)) == 0 {
+		return nil, fmt.Errorf("%w: run %q", mongostore.ErrNotFound, id)
+	}
+	return levels, nil
+}
+
+// checkAndReadChildren reads the children after the check, because a run that passes the check starts no further child.
+func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, queues []string) error {
+	if err := parent.loadAndCheck(ctx); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		return err
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, parent.ChildQueues)))) {
+		q, err := e.queueNamed(name)
+		if err != nil {
+			return err
+		}
+		rows, err := q.queries.Children(ctx, []string{parent.ID}, 0)
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			child := &erasedRun{queue: q}
+			if err := q.runs.Load(ctx, row.ID, &child.run); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+				return err
+			}
+			if child.ParentID == parent.ID && child.Parent.Queue == parent.queue.name { // other queues may use the parent's ID too
+				parent.children = append(parent.children, child)
+			}
+		}
+	}
+	return nil
+}
+
+// loadAndCheck loads the root before the check. If a run changes after its load, the commit in detachCheckpoints therefore fails.
+func (r *erasedRun) loadAndCheck(ctx context.Context) error {
+	if r.Version == 0 {
+		if err := r.queue.runs.Load(ctx, r.ID, &r.run); err != nil {
+			return err
+		}
+	}
+	if _, err := r.queue.checkDeletable(ctx, r.ID); err != nil {
+		return err
+	}
+	isExecuting, err := r.queue.mayStillExecute(ctx, &r.run)
+	if isExecuting || !runformat.IsFinished(r.Status) {
+		return fmt.Errorf("%w: run %q may still be executing a step; wait until its lease has ended", mongostore.ErrConflict, r.ID)
+	}
+	return err
+}
+
+// detachCheckpoints gives r an empty generation, and lists all its checkpoints and its stream as orphans. Deleting the run first would lose
+// that list in a crash. Deleting the checkpoints first would let Resume reopen a run that repeats its steps.
+func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
+	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations())
+	if r.Stream.Exists() {
+		r.Orphans = append(r.Orphans, r.Stream.Origin)
+	}
+	r.GenerationState, r.EndedPeriods, r.Stream = e.newGeneration(r.Input), nil, runformat.Stream{}
+	r.packIfNearlyFull()
+	_, err := r.queue.runs.Commit(ctx, &r.run, mongostore.Changes{})
+	return r.conflictIfGone(err)
+}
+
+func (r *erasedRun) delete(ctx context.Context) error {
+	if err := r.queue.orphanCleaner.DeleteRun(ctx, r.ID, &r.State); err != nil {
+		return err
+	}
+	isDeleted, err := r.queue.leases.DeleteIfUnchanged(ctx, &r.run)
+	if err == nil && !isDeleted {
+		err = mongostore.ErrNotFound
+	}
+	return r.conflictIfGone(err)
+}
+
+// conflictIfGone hides ErrNotFound for a single run, which the caller of Erase would take for the end of the whole erasure.
+func (r *erasedRun) conflictIfGone(err error) error {
+	if errors.Is(err, mongostore.ErrNotFound) {
+		return fmt.Errorf("%w: run %q has changed during the erasure; repeat the erasure", mongostore.ErrConflict, r.ID)
+	}
+	return err
+}

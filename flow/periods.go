@@ -1,0 +1,118 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/runformat"
+)
+
+// Period is an ended part of a run's life, whose checkpoints Options.KeepPeriods has kept.
+type Period struct {
+	// Number counts the run's periods from 1. A number that Description.EndedPeriods skips belongs to a period that was not kept.
+	Number int
+	// StartedAt and EndedAt are by Config.Clock. StartedAt may be rounded down to a whole second.
+	StartedAt, EndedAt time.Time
+	// EndedBy is "ContinueAsNew", "Rerun" or "Rewind". Status is DONE, FAILED or CANCELLED if the run had finished by then, and else empty.
+	EndedBy, Status string
+}
+
+// DescribePeriod is like Describe, for the period with the given number. For an ended period, it sets only Summary, StartedAt, Period,
+// EndedPeriods, Checkpoints, MissingCheckpoints and Actions. Summary and EndedPeriods still describe the run as it is now.
+//
+// Returns ErrNotFound if the run does not exist or has not kept that period. Returns ErrDamaged, or ErrInvalid if id is invalid.
+func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*Description, error) {
+	if err := validateName("id", id); err != nil {
+		return nil, err
+	}
+	ctx = mongox.WithoutSession(ctx)
+	r, stored, err := e.inspect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if number == r.PeriodNumber() {
+		return e.describeCurrent(ctx, r, stored)
+	}
+	i := slices.IndexFunc(r.EndedPeriods, func(p runformat.EndedPeriod) bool { return p.Number == number })
+	if i < 0 {
+		return nil, fmt.Errorf("%w: run %q has not kept a period %d", mongostore.ErrNotFound, id, number)
+	}
+	period := r.EndedPeriods[i]
+	checkpoints, err := e.checkpoints.Read(ctx, generationID{Generation: period.Generation, Run: id})
+	if err != nil {
+		return nil, err
+	}
+	d, state := newDescription(r, stored), runformat.GenerationState{Generation: period.Generation}
+	for _, cp := range checkpoints {
+		if call := runformat.ParseCall(cp.Name); call.Kind == runformat.StepKind && call.Resumes > state.Resumes[call.Name] {
+			state.Resumes = withKey(state.Resumes, call.Name, call.Resumes)
+		}
+	}
+	d.Period, d.MissingCheckpoints = number, max(period.Checkpoints-len(checkpoints), 0)
+	d.describeCheckpoints(e, checkpoints, period.Status, &state, period.LacksKeys)
+	return d, nil
+}
+
+const (
+	maxKeptPeriods = 100
+	maxOrphans     = 2 * maxKeptPeriods // if deletions keep failing, the hourly cleanup takes over the oldest
+)
+
+// endPeriod prepares r for a switch to the generation next. It keeps r's latest r.KeepPeriods periods, and adds the others to r.Orphans.
+func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now time.Time) {
+	period := runformat.EndedPeriod{
+		Number: r.PeriodNumber(), Generation: r.Generation, Next: next, StartedAt: r.periodStartedAt().UTC(), EndedAt: now,
+		EndedBy: endedBy, Checkpoints: checkpoints, LacksKeys: r.LacksKeys(),
+	}
+	if runformat.IsFinished(r.Status) {
+		period.Status = r.Status
+	}
+	all := append(slices.Clip(r.EndedPeriods), period)
+	dropped := len(all) - min(max(r.KeepPeriods, 0), len(all))
+	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations()[:dropped])
+	r.EndedPeriods, r.Orphans = all[dropped:], r.Orphans[max(len(r.Orphans)-maxOrphans, 0):]
+}
+
+func (r *run) periodStartedAt() time.Time {
+	if n := len(r.EndedPeriods); n > 0 && r.EndedPeriods[n-1].Next == r.Generation {
+		return r.EndedPeriods[n-1].EndedAt
+	}
+	if r.StartedAt.After(r.Generation.Timestamp()) {
+		return cmp.Or(r.CurrentRewind().At, r.StartedAt)
+	}
+	return cmp.Or(r.CurrentRewind().At, r.Generation.Timestamp())
+}
+
+// periodsToKeep returns the engine's KeepPeriods, except for a schedule, whose periods are only sleeps.
+func (e *Engine) periodsToKeep(r *run) int {
+	if e.opts.KeepPeriods == 0 || r.holdsSchedule() {
+		return 0
+	}
+	return e.opts.KeepPeriods
+}
+
+// raiseKeepPeriods prepares a rerun or a rewind. It never lowers the number that the workers have stored, because the command and most web
+// servers lack the option, and would delete all periods.
+func (e *Engine) raiseKeepPeriods(r *run) { r.KeepPeriods = max(r.KeepPeriods, e.periodsToKeep(r)) }
+
+// deleteOrphans deletes the generations that the run has dropped, after which the activation's commits clear the list. The process that
+// drops a generation cannot be relied on for this: it may crash, or be in a transaction that it later aborts.
+func (a *activation) deleteOrphans() {
+	err := a.orphanCleaner.DeleteGenerations(a.ctx, a.initial.ID, a.initial.Orphans)
+	if a.hasDeletedOrphans = err == nil; err != nil {
+		a.log.Warn("flow: failed to delete the checkpoints of an ended period; will retry", "run", a.initial.ID, "error", err)
+	}
+}
+
+func (a *activation) applyPeriods(r *run) {
+	if r.KeepPeriods = a.periodsToKeep(r); a.hasDeletedOrphans {
+		r.Orphans = nil
+	}
+}

@@ -1,0 +1,52 @@
+package runformat
+
+import (
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// EndedPeriod is a generation that a run has left, and whose checkpoints it keeps for operators. It must hold no text of the user, because
+// the server finds the end of State.EndedPeriods by searching for a closing bracket.
+type EndedPeriod struct {
+	Number      int           `json:"number"`
+	Generation  bson.ObjectID `json:"gen"`
+	Next        bson.ObjectID `json:"next"` // the generation that followed
+	StartedAt   time.Time     `json:"started_at"`
+	EndedAt     time.Time     `json:"ended_at"`
+	EndedBy     string        `json:"ended_by"`
+	Status      string        `json:"status,omitempty"`     // empty unless the run had finished
+	Checkpoints int           `json:"checkpoints"`          // their number, which reveals whether an earlier release has deleted any
+	LacksKeys   bool          `json:"lacks_keys,omitempty"` // see State.LacksKeys
+}
+
+// EndedPeriodsMember is the name by which a search of a snapshot's text finds State.EndedPeriods.
+const EndedPeriodsMember = "ended_periods"
+
+// The values of EndedPeriod.EndedBy.
+const (
+	EndedByContinue = "ContinueAsNew"
+	EndedByRerun    = "Rerun"
+	EndedByRewind   = "Rewind"
+)
+
+// PeriodNumber returns the number of the run's current period. It leaves a gap if an earlier release has ended a period without a record.
+func (s *State) PeriodNumber() int {
+	number := int(s.Restarts) + 1
+	if len(s.EndedPeriods) == 0 {
+		return number
+	}
+	last := s.EndedPeriods[len(s.EndedPeriods)-1]
+	if last.Next != s.Generation {
+		return max(number, last.Number+2)
+	}
+	return max(number, last.Number+1)
+}
+
+// KeptGenerations returns the generations of the ended periods, and then the current one.
+func (s *State) KeptGenerations() (kept []bson.ObjectID) {
+	for _, period := range s.EndedPeriods {
+		kept = append(kept, period.Generation)
+	}
+	return append(kept, s.Generation)
+}

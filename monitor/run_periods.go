@@ -1,0 +1,61 @@
+package monitor
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+)
+
+// periodRow is an ended period of a run.
+type periodRow struct {
+	flow.Period
+	URL            string
+	Started, Ended timeView
+}
+
+// periodPage shows the steps of one ended period. It has no forms.
+type periodPage struct {
+	*runPage
+	Shown   periodRow
+	Missing int // the checkpoints that have been deleted
+}
+
+func newPeriodRows(r *pageRequest, d *flow.Description) (rows []periodRow) {
+	for _, p := range slices.Backward(d.EndedPeriods) {
+		url := pageURL("execution", "id", d.Summary.ID, "period", strconv.Itoa(p.Number))
+		rows = append(rows, periodRow{p, url, r.newTimeView(p.StartedAt), r.newTimeView(p.EndedAt)})
+	}
+	return rows
+}
+
+var errPeriodNotKept = &pageError{Code: http.StatusNotFound, Title: notFoundTitle, Text: "The run has kept no such ended period."}
+
+// loadPeriod loads the ended period that the query parameter "period" names.
+func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
+	number, err := strconv.Atoi(r.query.Get("period"))
+	if err != nil {
+		return page, invalidRequestError(`The parameter "period" must be a number.`)
+	}
+	d, err := m.runs.engine.DescribePeriod(r.ctx, execution.ID, number)
+	if errors.Is(err, mongostore.ErrNotFound) {
+		return page, errPeriodNotKept
+	} else if err != nil {
+		return page, err
+	}
+	p := &periodPage{runPage: &runPage{executionPage: execution, Periods: newPeriodRows(r, d)}, Missing: d.MissingCheckpoints}
+	i := slices.IndexFunc(p.Periods, func(row periodRow) bool { return row.Number == number })
+	if i < 0 {
+		return page, errPeriodNotKept
+	}
+	p.Shown, p.EndedPeriod, p.HidesValues = p.Periods[i], r.query.Get("period"), m.runs.hasCustomCodec
+	if p.Family, err = m.readFamily(r, p.ID, p.Stored.ChildQueues); err != nil {
+		return page, err
+	}
+	page.templateName, page.templateData = "run_period", p
+	p.Chart, err = m.newStepChart(r, p.runPage, d)
+	return page, err
+}
