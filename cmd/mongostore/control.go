@@ -8,7 +8,6 @@ import (
 	"flag"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -106,9 +105,15 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	return func(ctx context.Context, a *app, args []string) error {
 		ids, name := args[:1], args[1]
-		payload, err := parseOptionalJSON(args[2:])
-		err = cmp.Or(validateName("NAME", name), validateText("-key", *key), err)
-		if err == nil && slices.Contains(a.line.stdinIndex, 0) {
+		readsIDs := slices.Contains(a.line.stdinIndex, 0)
+		switch err := cmp.Or(validateName("NAME", name), validateText("-key", *key)); {
+		case err != nil:
+			return err
+		case readsIDs && slices.Contains(args[2:], "-"):
+			return usageErrorf("RUN and JSON cannot both be -, because standard input can be read only once")
+		}
+		payload, err := a.parseOptionalJSON(ctx, args[2:])
+		if err == nil && readsIDs {
 			ids, err = a.readStdinIDs(ctx)
 		}
 		if err != nil {
@@ -175,15 +180,6 @@ func validateName(argument, name string) error {
 		return usageErrorf("%s must be 1 to %d bytes of UTF-8", argument, maxTextBytes)
 	}
 	return nil
-}
-
-// parseOptionalJSON returns the first argument, or null if there is none.
-func parseOptionalJSON(args []string) (json.RawMessage, error) {
-	value := json.RawMessage(append(args, "null")[0])
-	if !json.Valid(value) || !utf8.Valid(value) {
-		return nil, usageErrorf(`JSON must be one JSON value in UTF-8, such as '{"approved":true}' or '"text"'`)
-	}
-	return value, nil
 }
 
 func cancelCommand(flags *flag.FlagSet) commandFunc {

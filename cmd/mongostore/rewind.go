@@ -32,7 +32,7 @@ func resolveCommand(flags *flag.FlagSet) commandFunc {
 			outcome += " with the code " + shellQuoteID(*code)
 		}
 		if len(args) > 2 {
-			if repair.Result, err = parseOptionalJSON(args[2:]); err != nil {
+			if repair.Result, err = a.parseOptionalJSON(ctx, args[2:]); err != nil {
 				return err
 			}
 		}

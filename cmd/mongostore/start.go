@@ -21,14 +21,17 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 	flags.BoolVar(&opts.Rerun, "rerun", false, "replace a finished run with this ID; requires JSON")
 	return func(ctx context.Context, a *app, args []string) error {
 		workflow, id := args[0], args[1]
-		input, err := parseOptionalJSON(args[2:])
-		switch err := cmp.Or(validateName("WORKFLOW", workflow), validateName("ID", id), err); {
+		switch err := cmp.Or(validateName("WORKFLOW", workflow), validateName("ID", id)); {
 		case err != nil:
 			return err
 		case opts.Rerun && len(args) < 3:
 			return usageErrorf("-rerun requires JSON, because the new run does not get the old input")
 		case strings.HasPrefix(workflow, runformat.SchedulePrefix), strings.HasPrefix(id, runformat.SchedulePrefix):
 			return usageErrorf("WORKFLOW and ID must not name a schedule; see `mongostore help schedules restart`")
+		}
+		input, err := a.parseOptionalJSON(ctx, args[2:])
+		if err != nil {
+			return err
 		}
 		return a.changeRuns(ctx, []string{id}, runChange{
 			effectDescription: "be started for the workflow " + shellQuoteID(workflow), createsRun: true,
