@@ -103,6 +103,7 @@ func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
 
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
+	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
 		ids, name := args[:1], args[1]
 		readsIDs := slices.Contains(a.line.stdinIndex, 0)
@@ -135,6 +136,9 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 					return needsNoChange(a.nameItem(id)+" has already had a signal with the key "+shellQuoteID(key), "")
 				}
 			}
+			if err := a.checkNamesOfSignal(run, name, key); err != nil {
+				return err
+			}
 			a.noteOtherAwaitedSignals(run, name)
 			if runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath) {
 				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
@@ -150,6 +154,17 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 			return err
 		},
 	}
+}
+
+// checkNamesOfSignal checks a key that the run has not had yet, and the signal's name unless the run is waiting for it.
+func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) error {
+	switch {
+	case !run.Summary.FinishedAt.IsZero(): // it gets no signal, and must not keep the other runs from getting theirs
+		return nil
+	case slices.Contains(runformat.Parse(run.Data).AwaitedSignals(), name):
+		return a.checkNewName("-key", key)
+	}
+	return cmp.Or(a.checkNewName("NAME", name), a.checkNewName("-key", key))
 }
 
 // noteOtherAwaitedSignals points out a name that may be misspelled. That is no error, because a signal may come early.

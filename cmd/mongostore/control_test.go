@@ -36,7 +36,7 @@ func TestSignal(t *testing.T) {
 	s.requireRun(t, `signal a approval {"by":"$ann"} -key k`+flags, exitOK, "signal: 1 of 1 run\n")
 	s.requireRun(t, "signal a approval -key k -json"+flags, exitOK, "already had a signal with the key k", `"found":0,"done":0`)
 	require.Equal(t, 1, s.describe(t, "a").UnreadSignals)
-	s.requireRun(t, "signal b "+unprintable+flags, exitOK, "run b is waiting for the signal approval, not for ")
+	s.requireRun(t, "signal b -verbatim "+unprintable+flags, exitOK, "run b is waiting for the signal approval, not for ")
 	r := s.requireRun(t, "signal b approval -json"+flags, exitOK, `{"action":"signal","found":1,"done":1}`)
 	require.NotContains(t, r.err, "is waiting for")
 	s.drain(t)
@@ -200,7 +200,7 @@ func TestRunIDsAsArguments(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "a", "b", "-", "full")
-	s.requireRun(t, "signal a - -yes", exitOK, "signal: 1 of 1 run\n")
+	s.requireRun(t, "signal a - -verbatim -yes", exitOK, "signal: 1 of 1 run\n")
 	s.requireRun(t, "signal -yes -- - other", exitOK, "signal: 1 of 1 run\n")
 	s.requireRefusal(t, "cancel outbox:a:1", exitNotFound, "not found")
 

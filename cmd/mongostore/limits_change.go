@@ -31,6 +31,7 @@ func setLimitCommand(flags *flag.FlagSet) commandFunc {
 	flags.StringVar(&f.per, "per", "", "the period of the rate, a `TIME` such as 1m")
 	flags.BoolVar(&f.stop, "stop", false, "admit nothing until -concurrency or -reset; work with a slot continues")
 	flags.BoolVar(&f.reset, "reset", false, "remove the override, so that the declared quota applies")
+	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
 		edit, err := f.parse()
 		if err != nil {
@@ -51,6 +52,9 @@ func setLimitCommand(flags *flag.FlagSet) commandFunc {
 			return a.changeQuota(ctx, set, r, f.key, nil)
 		default:
 			q, err := edit.applyTo(r.QuotaInEffect(f.key))
+			if err == nil && !slices.ContainsFunc(r.Keys, func(k limits.KeyUse) bool { return k.Key == f.key }) {
+				err = a.checkNewName("-key", f.key)
+			}
 			if err != nil {
 				return err
 			}

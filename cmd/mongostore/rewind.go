@@ -23,7 +23,11 @@ func rewindCommand(flags *flag.FlagSet) commandFunc {
 func resolveCommand(flags *flag.FlagSet) commandFunc {
 	failure := flags.String("error", "", "make the step fail with `TEXT`") // checkEmptyFilters rejects an empty value
 	code := flags.String("code", "", "make the step fail with the flow.Code `CODE`")
+	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) (err error) {
+		if err := a.checkNewName("-code", *code); err != nil {
+			return err
+		}
 		repair, outcome := runquery.Repair{Run: args[0], Call: args[1], Resolves: true}, "succeeded"
 		if repair.Failure = runquery.NewFailure(*failure, flow.Code(*code)); repair.Failure != nil {
 			outcome = "failed"

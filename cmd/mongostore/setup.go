@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -64,6 +65,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 	flags.Var(&opts.splitAt, "split-at", "with -shard: shard executions by ranges of IDs, and start a range at `ID`; repeatable")
 	flags.BoolVar(&opts.claimByDefinition, "by-definition", false, "add the index for Config.ClaimByDefinition")
 	flags.BoolVar(&opts.limits, "limits", false, "with -flow: also set up limits, before the queue has its first")
+	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
 		switch {
 		case len(opts.splitAt) > 0 && !opts.shard:
@@ -76,6 +78,9 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 			return usageErrorf("-limits requires -flow or -queue")
 		}
 		plan, err := a.planSetup(ctx, opts)
+		if err == nil {
+			err = a.checkNamesOfStore(ctx, plan.collections[0])
+		}
 		if err == nil {
 			err = a.previewSetup(ctx, plan, opts.shard)
 		}
@@ -165,6 +170,23 @@ func (a *app) addLimitsToSetup(ctx context.Context, plan setupPlan, runs *mongos
 	}
 	plan.setUp, plan.shard = withLimits(plan.setUp), withLimits(plan.shard)
 	return plan, nil
+}
+
+// checkNamesOfStore checks the database and the prefix of the selected store, unless its main collection c exists.
+func (a *app) checkNamesOfStore(ctx context.Context, c indexedCollection) error {
+	argument, prefix := "-prefix or MONGOSTORE_PREFIX", a.configPrefix
+	if a.useOutbox {
+		argument, prefix = "-outbox-prefix or MONGOSTORE_OUTBOX_PREFIX", a.outboxPrefix
+	}
+	if describeNameMistake(a.dbName) == "" && describeNameMistake(prefix) == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	if state, err := indexes.Inspect(ctx, a.collection(c.name), c.indexes); err != nil || state.Exists {
+		return err
+	}
+	return cmp.Or(a.checkNewName("-db or MONGOSTORE_DB", a.dbName), a.checkNewName(argument, prefix))
 }
 
 // previewSetup logs the missing parts. It fails for the wrong kind of server or a conflicting index, even without -yes.

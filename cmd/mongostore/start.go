@@ -19,6 +19,7 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 	opts := flow.StartOptions{Labels: labelFlags{}}
 	flags.Var(labelFlags(opts.Labels), "label", "give the run the label `KEY=VALUE`; repeatable")
 	flags.BoolVar(&opts.Rerun, "rerun", false, "replace a finished run with this ID; requires JSON")
+	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
 		workflow, id := args[0], args[1]
 		switch err := cmp.Or(validateName("WORKFLOW", workflow), validateName("ID", id)); {
@@ -36,6 +37,9 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 		return a.changeRuns(ctx, []string{id}, runChange{
 			effectDescription: "be started for the workflow " + shellQuoteID(workflow), createsRun: true,
 			check: func(_ context.Context, x *executionBackend, run *mongostore.Inspection) error {
+				if err := a.checkNamesOfStart(run.Summary, workflow, id, opts); err != nil {
+					return err
+				}
 				return x.checkStart(run.Summary, workflow, opts)
 			},
 			perform: func(ctx context.Context, e *flow.Engine, id string) error {
@@ -48,6 +52,19 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 			},
 		})
 	}
+}
+
+// checkNamesOfStart checks the names that the run old does not have yet. old is zero if the ID is unused.
+func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opts flow.StartOptions) error {
+	switch {
+	case old.ID == "":
+		return cmp.Or(a.checkNewName("WORKFLOW", workflow), a.checkNewName("ID", id), a.checkNewLabels(opts.Labels, nil))
+	case old.DefinitionID != workflow:
+		return a.checkNewName("WORKFLOW", workflow)
+	case opts.Rerun:
+		return a.checkNewLabels(opts.Labels, old.Labels())
+	}
+	return nil
 }
 
 // checkStart predicts the effect of Start, which does not report whether it has started a run. old is zero if the ID is unused.
