@@ -32,7 +32,7 @@ func newPeriodRows(r *pageRequest, d *flow.Description) (rows []periodRow) {
 	return rows
 }
 
-var errPeriodNotKept = &pageError{Code: http.StatusNotFound, Title: notFoundTitle, Text: "The run has kept no such ended period."}
+var errPeriodNotKept = &pageError{Code: http.StatusNotFound, Title: "Period not found", Text: "The run has kept no such ended period."}
 
 // loadPeriod loads the ended period that the query parameter "period" names.
 func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {

@@ -82,14 +82,15 @@ var subcommandHelpDetails = map[string]string{
 `,
 	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
   With - as RUN, it signals each run on standard input, one ID per line.
+  With - as JSON instead, it reads the payload from standard input.
   A wait passes over a payload that does not fit its type; see show.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,
-	"start":  "  JSON is the input, by default null. Put -- before a negative number.\n",
+	"start":  "  JSON is the input, by default null. Put -- before a negative number.\n" + stdinJSONHelp,
 	"rewind": "  Nothing is undone. Quote a name from show, such as 'step tax'.\n",
 	"resolve": `  JSON is the result, by default the zero value. A negative number needs --:
     mongostore resolve -yes sub/7 'step tax' -- -190
-`,
+` + stdinJSONHelp,
 	"stream": `  Each line has an item's position, its step and its value as JSON. A discard
   voids the items of a step's earlier attempt. Values that need a custom codec
   are omitted. -follow also waits while the server is unavailable.
@@ -179,6 +180,8 @@ const executionOrEntryHelp = "  ID is that of an execution or of one of its entr
 const idWithLeadingDashHelp = "  Put -- before an ID that starts with a dash.\n"
 
 const stdinHelp = "  The argument - reads the IDs from standard input, one per line.\n"
+
+const stdinJSONHelp = "  With - as JSON, it reads the JSON from standard input.\n"
 
 const dryRunHelp = "  Without -yes, this is a dry run that changes nothing.\n"
 
