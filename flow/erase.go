@@ -20,7 +20,7 @@ type RunRef struct {
 
 // Erase deletes a finished run and all its descendants, with their checkpoints, ended periods and streams. It includes the children of
 // earlier periods, and those in every queue on which the database user has privileges. If the run itself has been deleted, Erase still
-// deletes the descendants that it has left. See docs/flow/erasing.md for the data that stays.
+// deletes the descendants that it has left. See docs/erasing.md for the data that stays.
 //
 // After a crash or an error of the database, repeat the call. Until then, the remaining runs may have no steps, and cannot be resumed.
 //

@@ -65,7 +65,7 @@
 // custom codec are omitted. The output also has:
 //
 //   - The latest 20 checkpoints, or all with -json. Resolved steps and the first checkpoint after a crash are marked. A note says if a
-//     rewind, ContinueAsNew or Rerun has dropped steps.
+//     rewind, ContinueAsNew or Rerun has dropped steps. The latest 20 kept periods are listed, or all with -json.
 //   - The running and failed attempts, and the pending calls. The calls "start" and "deadline" stand for StartOptions.At and Timeout. The
 //     children that a Select awaits are listed like other children.
 //   - The number of unread signals, the rejected signals, and the latest 100 items of the stream.
@@ -79,6 +79,7 @@
 //   - bury -outbox accepts the deliveries of one key in any order, and skips finished deliveries. It exits with 3 if all are finished, or
 //     if it had to skip a delivery that is leased or waits for another.
 //   - setup records no settings, and leaves the application's recorded settings unchanged.
+//   - JSON on standard input may have up to 16 MiB. The lower limits for an input and for a signal are checked only with -yes.
 //   - start -rerun keeps the pause of the run that it replaces.
 //   - The -reason of cancel can have at most 1,024 bytes. A repeated cancel does not replace the reason.
 //   - cancel and terminate also cancel the children that a run has started with StartChild. delete refuses a terminated parent until an
