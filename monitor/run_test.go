@@ -40,6 +40,11 @@ func visibleText(t testing.TB, h http.Handler, address string) string {
 	return strings.Join(strings.Fields(html.UnescapeString(text)), " ")
 }
 
+// withoutKeys removes the idempotency keys, which differ between test runs.
+func withoutKeys(text string) string {
+	return regexp.MustCompile(` idempotency key \w{32}`).ReplaceAllString(text, "")
+}
+
 func waitForGo(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[any](c, "go", 0) }
 
 func TestRunPage(t *testing.T) {
@@ -48,7 +53,7 @@ func TestRunPage(t *testing.T) {
 	runs.FillOrder(t)
 	require.NoError(t, runs.Engine.Signal(t.Context(), "order-1042", "note", "fragile", ""))
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
-	text := visibleText(t, pages, runURL("order-1042"))
+	text := withoutKeys(visibleText(t, pages, runURL("order-1042")))
 	for _, want := range []string{
 		"step send receipt: 3 attempts, first tried 11 min ago. The next attempt is in 4 min. POST https://mail.example",
 		"signal shipped: began 11 min ago, times out in 2 days 23 h.",
@@ -196,7 +201,7 @@ func TestStepsAreInOrderAndPaginated(t *testing.T) {
 	})
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	for query, want := range map[string][2]int{"": {11, 60}, "&from=1": {1, 50}, "&from=51": {51, 60}, "&from=9223372036854775807": {11, 60}} {
-		text := visibleText(t, pages, runURL("r")+query)
+		text := withoutKeys(visibleText(t, pages, runURL("r")+query))
 		rows := ""
 		for i := want[0]; i <= want[1]; i++ {
 			rows += fmt.Sprintf("step s%d done <1 ms ", i)

@@ -16,7 +16,6 @@ const overviewTemplate = `mongostore inspects and repairs the MongoDB data of th
   mongostore stuck         list failing or hung entries with their errors
   mongostore show ID       show an execution and why it is waiting
   mongostore dead -causes  count dead letters by cause
-
 Commands ("help all" describes each in a line, and "help COMMAND" in full):
 %sGlobal flags:
   -outbox  operate on the events of package outbox instead of executions

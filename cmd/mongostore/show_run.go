@@ -249,7 +249,8 @@ func (d *runDetails) print(a *app) {
 	d.printAttempts(a)
 	a.printHeadingIfAny(len(d.PendingCalls), "pending calls")
 	for _, call := range d.PendingCalls {
-		a.printCall(formatCallName(call.Name)+"  "+call.summary(a)+d.keySuffix(call.Name), call.Error)
+		a.printCall(formatCallName(call.Name)+"  "+call.summary(a), call.Error)
+		d.printKey(a, call.Name)
 		if limit, ok := d.limitByCall[call.Name]; ok {
 			a.printf("    see %s\n", a.commandForLimit("limits", limit))
 		}
@@ -295,16 +296,17 @@ func (d *runDetails) printCheckpoints(a *app) {
 		} else if cp.Recovered {
 			a.printf("(recovered from a crash, a lost lease or a database error)\n")
 		}
-		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary+d.keySuffix(cp.Name), cp.Error+string(cp.Value))
+		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary, cp.Error+string(cp.Value))
+		if cp.Kind != "action" || d.KeysByCall[runformat.StepCall(runformat.ParseCall(cp.Name).Name, 0)] == "" { // or its step shows the key
+			d.printKey(a, cp.Name)
+		}
 	}
 }
 
-// keySuffix returns the end of a call's line, with the call's idempotency key if it has one.
-func (d *runDetails) keySuffix(call string) string {
+func (d *runDetails) printKey(a *app, call string) {
 	if key := d.KeysByCall[call]; key != "" {
-		return ", key " + key
+		a.printf("    idempotency key %s\n", key)
 	}
-	return ""
 }
 
 func (d *runDetails) printEffects(a *app) {
@@ -323,8 +325,8 @@ func (d *runDetails) printAttempts(a *app) {
 	}
 	a.printHeadingIfAny(len(d.InProgress), "steps in progress")
 	for _, attempt := range d.InProgress {
-		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At))+
-			d.keySuffix(attempt.Name), "")
+		a.printCall(fmt.Sprintf("%s  attempt %d, running for %s", attempt.Name, attempt.Number, a.formatAge(attempt.At)), "")
+		d.printKey(a, attempt.Name)
 	}
 }
 

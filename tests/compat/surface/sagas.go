@@ -25,6 +25,10 @@ var SagaCommandLines = []string{
 	"rewind -json -yes kept step${SPACE}flight", "rewind -json -yes rewound step${SPACE}missing",
 	"rewind -json -yes rewound step${SPACE}charge -except step${SPACE}mail", "rewind -json -yes missing step${SPACE}tax",
 	"start -json -yes -rerun trip open null", "start -json -yes -rerun trip undone", "start -json -yes script open",
+	"show -json rewound -period 1", "show -json kept -key-of step${SPACE}flight", "erase -json undone", "erase -json missing",
+	"after-restore -json -pause", "list -json -restored", "after-restore -json -resume", "backdate -json asked missing 1h",
+	"start -json -verbatim trip null", "signal -json -verbatim open null", "resolve -json -verbatim missing step${SPACE}tax -code null",
+	"setup -json -flow -verbatim", "limits set -json -verbatim tenants -key null -stop",
 }
 
 const (
