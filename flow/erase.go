@@ -111,6 +111,9 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 // checkAndReadChildren reads the children after the check, because a run that passes the check starts no further child.
 func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, queues []string) error {
 	if err := parent.loadAndCheck(ctx); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		if parent.queue != e.queue {
+			err = fmt.Errorf("%w (in the queue %q)", err, parent.queue.name)
+		}
 		return err
 	}
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, parent.ChildQueues)))) {

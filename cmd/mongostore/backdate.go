@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runformat"
 	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/wait"
 )
 
 func backdateCommand(*flag.FlagSet) commandFunc {
@@ -45,10 +46,18 @@ func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Tim
 		return cannotChange(a.nameItem(id)+" has no unread signal "+shellQuoteID(name), "send it first; see `mongostore help signal`")
 	}
 	for _, call := range state.Calls {
-		deadline := cmp.Or(call.Until, state.Calls[call.Select].Until)
-		if call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
+		if deadline := signalDeadline(&state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
 			return cannotChange(a.nameItem(id)+" waits for the signal only until "+formatTime(deadline), "pass an earlier TIME")
 		}
 	}
+	if deadline := wait.EarlierDeadline(state.Deadline, state.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
+		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; to prevent that, use %s",
+			a.suggest("terminate", id))
+	}
 	return nil
+}
+
+// signalDeadline returns the time from which a call ignores its signal, or zero. A source of a Select has the deadline of that Select.
+func signalDeadline(state *runformat.State, call runformat.CallState) time.Time {
+	return cmp.Or(call.Until, state.Calls[call.Select].Until)
 }

@@ -98,7 +98,7 @@ func TestBackdateDoesNotLiftTheTimeoutOfTheRun(t *testing.T) {
 		s.requireRun(t, "after-restore -pause -yes", exitOK, "expired: deadline, signal shipped#1\n", "expired: deadline, select news\n")
 		for _, id := range append([]string{"order"}, shipmentWaits...) {
 			s.requireRun(t, "signal "+id+" shipped -yes", exitOK)
-			s.requireRun(t, s.backdateLine(id, time.Minute)+" -yes", exitOK)
+			s.requireRun(t, s.backdateLine(id, time.Minute)+" -yes", exitOK, "own timeout has passed")
 		}
 		s.requireRun(t, "after-restore -resume", exitDryRun, "expired: deadline")
 		s.requireRun(t, "after-restore -resume -yes", exitOK)

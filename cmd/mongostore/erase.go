@@ -1,10 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
-	"slices"
+	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
@@ -27,39 +28,56 @@ func eraseCommand(*flag.FlagSet) commandFunc {
 		if _, isPartial, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}); isPartial {
 			a.logf("this user may not list all collections, so descendants are found only in the queues of its role")
 		}
-		set, isListed := &changeSet{app: a}, map[flow.RunRef]bool{}
+		set, all := &changeSet{app: a}, []flow.RunRef{}
 		for _, id := range uniqueIDs(ids) {
-			if err := set.add(x.planErase(ctx, id, isListed)); err != nil {
+			runs, err := x.previewErase(ctx, id)
+			if err := set.add(func(ctx context.Context) error { return x.erase(ctx, id) }, err); err != nil {
 				return err
 			}
+			all = append(all, runs...)
 		}
-		effect := "be deleted permanently, with all descendants (" + pluralize(len(isListed), "run", "runs") + " in all)"
+		count, err := a.printErasedRuns(all)
+		if err != nil {
+			return err
+		}
+		effect := "be deleted permanently, with all descendants (" + pluralize(count, "run", "runs") + " in all)"
 		return set.apply(ctx, plannedChange{effectDescription: effect})
 	}
 }
 
-// planErase prints the runs that erasing id would delete, except those in isListed, and adds them there.
-func (x *executionBackend) planErase(ctx context.Context, id string, isListed map[flow.RunRef]bool) (itemChange, error) {
+func (x *executionBackend) previewErase(ctx context.Context, id string) ([]flow.RunRef, error) {
 	a := x.app
-	runs, err := x.engine.PreviewErase(ctx, id)
-	if errors.Is(err, mongostore.ErrNotFound) {
+	switch runs, err := x.engine.PreviewErase(ctx, id); {
+	case errors.Is(err, mongostore.ErrNotFound):
 		return nil, a.executionNotFoundError(ctx, id)
-	} else if err != nil {
-		return nil, a.skipIfRunRejects(id, skipIfRefused(err, "so nothing of "+a.nameItem(id)+" is erased"))
+	case errors.Is(err, mongostore.ErrConflict):
+		return nil, cannotChange("cannot erase "+a.nameItem(id)+": "+strings.Replace(err.Error(), mongostore.ErrConflict.Error()+": ", "", 1), "")
+	default:
+		return runs, a.skipIfRunRejects(id, err)
 	}
-	for _, run := range slices.DeleteFunc(runs, func(run flow.RunRef) bool { return isListed[run] }) {
-		if isListed[run] = true; !a.jsonOutput {
+}
+
+// printErasedRuns prints each run once, although an argument may be a descendant of another.
+func (a *app) printErasedRuns(runs []flow.RunRef) (count int, err error) {
+	isPrinted := map[flow.RunRef]bool{}
+	for _, run := range runs {
+		switch {
+		case isPrinted[run]:
+		case a.jsonOutput:
+			err = cmp.Or(err, a.printJSON(erasedRun(run)))
+		default:
 			a.printf("%s %s\n", a.queueFlag(run.Queue), shellQuoteID(run.ID))
-		} else if err := a.printJSON(erasedRun(run)); err != nil {
-			return nil, err
 		}
+		isPrinted[run] = true
 	}
-	return func(ctx context.Context) error {
-		err := x.engine.Erase(ctx, id)
-		if err == nil || errors.Is(err, mongostore.ErrNotFound) { // the run was a descendant of an earlier argument
-			return nil
-		}
-		a.logf("%s may be partly erased; repeat the command", a.nameItem(id))
-		return skipIfRefused(err, "")
-	}, nil
+	return len(isPrinted), err
+}
+
+func (x *executionBackend) erase(ctx context.Context, id string) error {
+	err := x.engine.Erase(ctx, id)
+	if err == nil || errors.Is(err, mongostore.ErrNotFound) { // the run was a descendant of an earlier argument
+		return nil
+	}
+	x.app.logf("%s may be partly erased; repeat the command", x.app.nameItem(id))
+	return skipIfRefused(err, "")
 }

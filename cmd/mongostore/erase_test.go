@@ -80,7 +80,7 @@ func TestEraseRefusesOnlyTheFamilyWithAnUnfinishedRun(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newCustomerFamilies(t)
-	s.requireRefusal(t, "erase eve", exitProblemFound, "eve/order", "is WAITING", "so nothing of run eve is erased")
+	s.requireRefusal(t, "erase eve", exitProblemFound, "eve/order", "is WAITING", "cannot erase run eve")
 	s.requireRun(t, "erase eve ann -yes", exitProblemFound, "is WAITING", "1 of 1 run")
 	s.requireErased(t, "ann", "eve")
 
@@ -97,6 +97,6 @@ func TestEraseOfAnUnknownIDChangesNothing(t *testing.T) {
 	before := s.databaseAsText(t)
 	s.requireRefusal(t, "erase absent", exitNotFound, "absent", "not found")
 	s.requireRefusal(t, "erase ann/order/invoice", exitNotFound, "-queue billing")
-	s.requireRun(t, "erase ann absent -yes", exitNotFound, "run absent not found")
+	require.Empty(t, s.requireRun(t, "erase ann absent -yes", exitNotFound, "run absent not found").out)
 	require.Equal(t, before, s.databaseAsText(t))
 }

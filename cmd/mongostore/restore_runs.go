@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -146,6 +147,29 @@ func (r *restoredRun) describe(ctx context.Context, now time.Time) error {
 		canTimeOut := kind == runformat.SignalKind || kind == runformat.SelectKind || call.Name == runformat.DeadlineCall
 		if canTimeOut && !call.Until.IsZero() && !call.Until.After(now) {
 			r.Expired = append(r.Expired, call.Name)
+		}
+	}
+	if len(r.Expired) == 0 {
+		return nil
+	}
+	return r.removeHarmlessExpiries(ctx)
+}
+
+// removeHarmlessExpiries removes the waits whose signal counts as sent in time, and the wait of an editable schedule for its next time.
+func (r *restoredRun) removeHarmlessExpiries(ctx context.Context) error {
+	run, err := r.backend.Inspect(ctx, r.ID)
+	if err != nil {
+		return err
+	}
+	var state runformat.State
+	_ = json.Unmarshal(run.Data, &state) // Describe has decoded it
+	if runformat.IsCron(r.ID, run.Summary.DefinitionID, state.Input) {
+		r.Expired = nil
+	}
+	for name, call := range state.Calls {
+		isInTime := func(s runformat.Signal) bool { return s.Name == call.Signal && s.Error == "" && s.At.Before(signalDeadline(&state, call)) }
+		if slices.ContainsFunc(state.Signals, isInTime) {
+			r.Expired = slices.DeleteFunc(r.Expired, func(expired string) bool { return expired == cmp.Or(call.Select, name) })
 		}
 	}
 	return nil

@@ -24,8 +24,8 @@ func TestSupportExplainsRestoresAndErasesARun(t *testing.T) {
 	require.NoError(t, err)
 	drain(0)
 	drain(billingPeriod)
-	s.requireRun(t, "show -flow sub", exitOK, "before the current period 2", ", key "+s.bank.onlyKeyOf(t, "mail sub#2"))
-	s.requireRun(t, "show -period 1 sub", exitOK, "ended by ContinueAsNew", ", key "+s.bank.onlyKeyOf(t, "charge sub#1"))
+	s.requireRun(t, "show -flow sub", exitOK, "before the current period 2", "idempotency key "+s.bank.onlyKeyOf(t, "mail sub#2"))
+	s.requireRun(t, "show -period 1 sub", exitOK, "ended by ContinueAsNew", "idempotency key "+s.bank.onlyKeyOf(t, "charge sub#1"))
 
 	s.requireRun(t, "after-restore -pause -yes", exitOK, "paused 1 unfinished run")
 	drain(24 * time.Hour)

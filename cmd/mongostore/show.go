@@ -25,7 +25,7 @@ func showCommand(flags *flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			return a.showEvent(ctx, args[0])
 		}
-		showsPeriod := *period != 0 || *keyOf != ""
+		showsPeriod := a.line.given["period"] != "" || *keyOf != ""
 		if showsPeriod {
 			a.selectStore(true)
 		}

@@ -91,10 +91,10 @@ func TestShowPrintsTheKeysOfFinishedAndPendingCalls(t *testing.T) {
 		text, shown := s.requireRun(t, "show -flow "+id, exitOK).out, s.requireRun(t, "show -flow -json "+id, exitOK).jsonLines(t)[0]
 		for _, name := range append(c.finished, c.pending...) {
 			key := s.bank.onlyKeyOf(t, name)
-			require.Regexp(t, regexp.QuoteMeta(name)+"  .*, key "+key+"\n", text)
+			require.Regexp(t, regexp.QuoteMeta(name)+"  .*\n(    .*\n)?(.* step .*\n    .*\n)?    idempotency key "+key+"\n", text)
 			require.Subset(t, shown["idempotency_keys"], map[string]any{name: key})
 		}
-		require.Regexp(t, "pending calls\n.* 1 attempt.*, key "+s.bank.onlyKeyOf(t, c.pending[0]), text)
+		require.Regexp(t, "pending calls\n.* 1 attempt.*\n.*\n    idempotency key "+s.bank.onlyKeyOf(t, c.pending[0]), text)
 	}
 }
 

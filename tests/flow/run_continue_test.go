@@ -2,16 +2,20 @@ package flow_test
 
 import (
 	"context"
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -59,7 +63,7 @@ func registerSignalCollector(e *flow.Engine, afterSignal func(n int)) *flow.Work
 func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := f.engine(flow.Options{Retention: 24 * time.Hour})
+		e := f.engine(flow.Options{})
 		send := func(n int) { assert.NoError(t, e.Signal(f.ctx(), "r", "n", n, fmt.Sprint(n))) }
 		var crashed *freezingProcess
 		crashed = newFreezingProcessOn(f, clientWithCommandHook(f, "delete flow_checkpoints", func() { crashed.freeze() }), 1)
@@ -71,10 +75,6 @@ func TestContinueAsNewKeepsSignalsInFlightAcrossACrashBeforeItsCleanup(t *testin
 
 		send(1) // a duplicate of a signal of the previous generation
 		send(4)
-		f.drain(e)
-		require.Equal(t, 2, countStoredCheckpoints(f, "r"))
-		require.Empty(t, f.checkpoints(e, "r"))
-		f.clock.Advance(25 * time.Hour)
 		f.drain(e)
 		require.Zero(t, countStoredCheckpoints(f, "r"))
 		send(5)
@@ -91,8 +91,20 @@ func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		sender := f.engine(flow.Options{})
 		afterCommit := sync.OnceFunc(func() { assert.NoError(t, sender.Signal(f.ctx(), "r", "s", "in time", "")) })
-		e := f.engineOn(clientWithCommandHook(f, "delete flow_checkpoints", afterCommit),
-			mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
+		var commitID atomic.Int64
+		monitor := &event.CommandMonitor{
+			Started: func(_ context.Context, e *event.CommandStartedEvent) {
+				if bytes.Contains(e.Command, []byte(`"restarts":1`)) {
+					commitID.CompareAndSwap(0, e.RequestID)
+				}
+			},
+			Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+				if e.RequestID == commitID.Load() {
+					afterCommit()
+				}
+			},
+		}
+		e := f.engineOn(f.server.Client(t, options.Client().SetMonitor(monitor)), mongostore.Config{Clock: f.clock}, flow.Options{Workers: 1})
 		run := start(f, flow.Register(e, "w", func(c *flow.Context, isFirst bool) (string, error) {
 			if isFirst {
 				return "", errors.Join(new(stepJournal).do(c, "work"), flow.ContinueAsNew(false))
