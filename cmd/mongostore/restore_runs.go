@@ -167,7 +167,9 @@ func (r *restoredRun) removeHarmlessExpiries(ctx context.Context) error {
 		r.Expired = nil
 	}
 	for name, call := range state.Calls {
-		isInTime := func(s runformat.Signal) bool { return s.Name == call.Signal && s.Error == "" && s.At.Before(signalDeadline(&state, call)) }
+		isInTime := func(s runformat.Signal) bool {
+			return s.Name == call.Signal && s.Error == "" && s.At.Before(signalDeadline(&state, call))
+		}
 		if slices.ContainsFunc(state.Signals, isInTime) {
 			r.Expired = slices.DeleteFunc(r.Expired, func(expired string) bool { return expired == cmp.Or(call.Select, name) })
 		}
