@@ -456,7 +456,8 @@ func TestEraseRefusesARunThatIsResumedDuringTheCall(t *testing.T) {
 		var steps stepJournal
 		isDown.Store(true)
 		e := f.engine(flow.Options{})
-		startThreeGenerations(f, e, inOrder(steps.step("first"), func(c *flow.Context) error { return flow.Do(c, "last", failsWhile(&isDown)) }))
+		last := func(c *flow.Context) error { return flow.Do(c, "last", failsWhile(&isDown)) }
+		startThreeGenerations(f, e, inOrder(steps.step("first"), last))
 		f.drain(e)
 		client := clientWithCommandHook(f, "update flow_executions", func() {
 			if isDown.Swap(false) {

@@ -179,7 +179,8 @@ func TestRewindKeepsTheKeysOfKeptSteps(t *testing.T) {
 		require.Len(t, b, 2)
 		require.Len(t, c, 3)
 		for d, want := range map[*flow.Description][]string{
-			s.describePeriod(s.e, 1): {b[0], c[0]}, beforeRepeat: {b[1], c[1]}, s.describePeriod(s.e, 2): {b[1], c[1]}, s.current(): {b[1], c[2]},
+			s.describePeriod(s.e, 1): {b[0], c[0]}, beforeRepeat: {b[1], c[1]},
+			s.describePeriod(s.e, 2): {b[1], c[1]}, s.current(): {b[1], c[2]},
 		} {
 			s.requireOnlyKeys(d, "step a", "step excepted")
 			require.Equal(t, want, []string{d.IdempotencyKey("step b"), d.IdempotencyKey("step c")}, "period %d", d.Period)

@@ -146,7 +146,8 @@ func TestSubscriptionKeepsItsLatestPeriods(t *testing.T) {
 	})
 }
 
-// commandsPerWake returns the commands of each Drain that wakes the run, with its polls. The months are short, so that no hourly cleanup is due.
+// commandsPerWake returns the commands of each Drain that wakes the run, with its polls. The months are short, so that no
+// hourly cleanup is due.
 func commandsPerWake(f *fixture, opts flow.Options, months int) (counts []int) {
 	e, rec := engineWithRecorder(f, opts)
 	s := subscribe(f, e, time.Second)
