@@ -54,7 +54,8 @@ type Summary struct {
 	UpdatedAt, FinishedAt time.Time
 	// PausedAt is when Store.Pause paused the execution, or zero if it is not paused.
 	PausedAt time.Time
-	// PausedAfterRestore means that the pause comes from the command "mongostore after-restore -pause", and not from Store.Pause.
+	// PausedAfterRestore means that the pause comes from the command "mongostore after-restore -pause". Store.Pause turns such a pause
+	// into an ordinary one, and reports true.
 	PausedAfterRestore bool
 	// Err is a *DamagedError if the document is unreadable, and only ID is set then. Otherwise it is nil.
 	Err error

@@ -92,7 +92,8 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.loadState(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	if a.deleteOrphans(); a.wasWokenBeforeStartTime() {
+	a.deleteOrphans()
+	if a.wasWokenBeforeStartTime() {
 		return a.resetToUnstarted()
 	}
 	if err := a.cancelIfParentEnded(); err != nil {

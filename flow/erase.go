@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/execstore/mongostore"
@@ -116,26 +117,64 @@ func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, qu
 		}
 		return err
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, parent.ChildQueues)))) {
+	queues = slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, parent.ChildQueues))))
+	children, err := e.loadChildrenIn(ctx, queues, []string{parent.ID})
+	if err != nil {
+		return err
+	}
+	// Other queues may use the parent's ID too.
+	parent.children = slices.DeleteFunc(children, func(child *erasedRun) bool { return child.Parent.Queue != parent.queue.name })
+	return e.addChildrenOfDeletedChildren(ctx, parent, queues)
+}
+
+func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string) (children []*erasedRun, _ error) {
+	const maxIDsPerQuery = 1000
+	for _, name := range queues {
 		q, err := e.queueNamed(name)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		rows, err := q.queries.Children(ctx, []string{parent.ID}, 0)
-		if err != nil {
-			return err
-		}
-		for _, row := range rows {
-			child := &erasedRun{queue: q}
-			if err := q.runs.Load(ctx, row.ID, &child.run); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
-				return err
+		for ids := range slices.Chunk(parentIDs, maxIDsPerQuery) {
+			runs, err := q.loadChildren(ctx, ids)
+			if err != nil {
+				return nil, err
 			}
-			if child.ParentID == parent.ID && child.Parent.Queue == parent.queue.name { // other queues may use the parent's ID too
-				parent.children = append(parent.children, child)
+			for _, r := range runs {
+				children = append(children, &erasedRun{run: *r, queue: q})
 			}
 		}
 	}
-	return nil
+	return children, nil
+}
+
+// addChildrenOfDeletedChildren bridges a child that the retention has deleted. Only the checkpoints that Erase deletes still have its ID.
+func (e *Engine) addChildrenOfDeletedChildren(ctx context.Context, parent *erasedRun, queues []string) error {
+	isDeleted := map[string]bool{}
+	for _, generation := range slices.Concat(parent.Orphans, parent.KeptGenerations()) {
+		ids, err := parent.queue.checkpoints.ReadStartedChildren(ctx, generationID{Generation: generation, Run: parent.ID})
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			isDeleted[id] = true
+		}
+	}
+	for _, child := range parent.children {
+		delete(isDeleted, child.ID)
+	}
+	candidates, err := e.loadChildrenIn(ctx, queues, slices.Sorted(maps.Keys(isDeleted)))
+	for _, r := range candidates {
+		q, err := e.queueNamed(r.Parent.Queue)
+		if err == nil {
+			_, _, err = q.leases.CheckPause(ctx, r.ParentID) // if that run exists, it only shares its ID with the deleted child
+		}
+		if errors.Is(err, mongostore.ErrNotFound) {
+			parent.children = append(parent.children, r)
+		} else if err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // loadAndCheck loads the root before the check. If a run changes after its load, the commit in detachCheckpoints therefore fails.
@@ -163,6 +202,7 @@ func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
 		r.Orphans = append(r.Orphans, r.Stream.Origin)
 	}
 	r.GenerationState, r.EndedPeriods, r.Stream = e.newGeneration(r.Input), nil, runformat.Stream{}
+	r.Restarts++ // otherwise Rewind would take the empty history for a child without effects, and repeat that child
 	r.packIfNearlyFull()
 	_, err := r.queue.runs.Commit(ctx, &r.run, mongostore.Changes{})
 	return r.conflictIfGone(err)

@@ -105,14 +105,16 @@ func (e *Engine) raiseKeepPeriods(r *run) { r.KeepPeriods = max(r.KeepPeriods, e
 // deleteOrphans deletes the generations that the run has dropped, after which the activation's commits clear the list. The process that
 // drops a generation cannot be relied on for this: it may crash, or be in a transaction that it later aborts.
 func (a *activation) deleteOrphans() {
-	err := a.orphanCleaner.DeleteGenerations(a.ctx, a.initial.ID, a.initial.Orphans)
-	if a.hasDeletedOrphans = err == nil; err != nil {
+	err := a.orphanCleaner.DeleteOrphans(a.ctx, a.initial.ID, &a.initial.State)
+	a.hasDeletedOrphans = err == nil
+	if err != nil {
 		a.log.Warn("flow: failed to delete the checkpoints of an ended period; will retry", "run", a.initial.ID, "error", err)
 	}
 }
 
 func (a *activation) applyPeriods(r *run) {
-	if r.KeepPeriods = a.periodsToKeep(r); a.hasDeletedOrphans {
+	r.KeepPeriods = a.periodsToKeep(r)
+	if a.hasDeletedOrphans {
 		r.Orphans = nil
 	}
 }

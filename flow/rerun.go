@@ -132,7 +132,8 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 
 func (e *Engine) endPeriodByRerun(ctx context.Context, old, fresh *run) (err error) {
 	var checkpoints int
-	if e.raiseKeepPeriods(old); old.KeepPeriods > 0 {
+	e.raiseKeepPeriods(old)
+	if old.KeepPeriods > 0 {
 		checkpoints, err = e.checkpoints.Count(mongox.WithoutSession(ctx), old.generationID())
 	}
 	old.endPeriod(runformat.EndedByRerun, fresh.Generation, checkpoints, e.now())

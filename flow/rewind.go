@@ -229,7 +229,7 @@ func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 
 // deleteDropped deletes the dropped children and generations of the rewound run r. After a crash here, r's next activations do so.
 func (w *rewind) deleteDropped(ctx context.Context, r *run) error {
-	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.DeleteGenerations(ctx, r.ID, r.Orphans)); err != nil {
+	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.DeleteOrphans(ctx, r.ID, &r.State)); err != nil {
 		return fmt.Errorf("flow: run %q is rewound; repeat the rewind to delete its dropped children and checkpoints: %w", w.run.ID, err)
 	}
 	return nil

@@ -50,15 +50,12 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 		if err != nil {
 			return nil, err
 		}
-		rows, err := q.queries.Children(ctx, []string{parent.ID}, 0)
+		runs, err := q.loadChildren(ctx, []string{parent.ID})
 		if err != nil && !mongox.IsAccessDenied(err) { // checkChildren refuses the rewind if it needs a child in such a queue
 			return nil, err
 		}
-		for _, row := range rows {
-			d := &descendant{queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(row.ID))}
-			if err := q.runs.Load(ctx, row.ID, &d.run); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
-				return nil, err
-			}
+		for _, r := range runs {
+			d := &descendant{run: *r, queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(r.ID))}
 			// A repeated rewind must leave the children that the run has started since.
 			if parent.hasStarted(&d.run) && (!w.preview.IsRepeat || d.Parent.Generation != w.run.Generation) {
 				children = append(children, d)
@@ -66,6 +63,20 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 		}
 	}
 	return children, nil
+}
+
+// loadChildren returns the runs of q whose parent has one of the IDs. That parent may be in any queue.
+func (q *queue) loadChildren(ctx context.Context, parentIDs []string) (children []*run, _ error) {
+	rows, err := q.queries.Children(ctx, parentIDs, 0)
+	for _, row := range rows {
+		child := new(run)
+		if err := q.runs.Load(ctx, row.ID, child); err == nil {
+			children = append(children, child)
+		} else if !errors.Is(err, mongostore.ErrNotFound) {
+			return nil, err
+		}
+	}
+	return children, err
 }
 
 func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {

@@ -51,8 +51,8 @@ func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Tim
 		}
 	}
 	if deadline := wait.EarlierDeadline(state.Deadline, state.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
-		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; to prevent that, use %s",
-			a.suggest("terminate", id))
+		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; " +
+			"see docs/runbook.md#comparing-restored-runs-with-your-services")
 	}
 	return nil
 }

@@ -109,10 +109,11 @@ func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 	}
 	if n := s.countByName("paused"); n > 0 {
 		singular, plural := "execution is", "executions are"
+		advice := "run `mongostore list -paused" + storeFlag + "` to find them, and `mongostore resume" + storeFlag + " ID -yes` to end a pause"
 		if x.useFlow {
-			singular, plural = "run is", "runs are"
+			singular, plural, advice = "run is", "runs are", advice+"; after a restore, first follow "+restoreProcedure
 		}
-		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", "run `mongostore list -paused"+storeFlag+"` to find them, and `mongostore resume"+storeFlag+" ID -yes` to end a pause")
+		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", advice)
 	}
 }
 

@@ -44,7 +44,7 @@ func (a *app) rejectMistake(argument, mistake string) error {
 		return nil
 	}
 	a.line.suspicion = "" // it would usually repeat the cause
-	advice := "to use it as it is, add -verbatim"
+	advice := "correct it, or to use it as it is, add -verbatim"
 	if a.line.hasSeparator {
 		advice += " before --"
 	}

@@ -25,7 +25,7 @@ func pauseCommand(*flag.FlagSet) commandFunc {
 func (x *executionBackend) planPause(in *mongostore.Inspection) (itemChange, error) {
 	a, id := x.app, in.Summary.ID
 	alreadyPaused := needsNoChange(a.nameItem(id)+" is already paused", "")
-	if !in.Summary.PausedAt.IsZero() {
+	if !in.Summary.PausedAt.IsZero() && !in.Summary.PausedAfterRestore {
 		return nil, alreadyPaused
 	}
 	if in.LeasedUntil.After(a.now()) {

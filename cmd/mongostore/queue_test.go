@@ -39,7 +39,7 @@ func TestInspectRuns(t *testing.T) {
 
 	at := func(d time.Duration) string { return s.now().Add(d).UTC().Format(time.RFC3339) }
 	s.requireRun(t, "show -flow -json ok", exitOK, fmt.Sprintf(`"checkpoints":[{"name":"step charge","kind":"result","attempts":1,"at":%[1]q,"seconds":0,"value":"receipt"}],`+
-		`"pending_calls":[{"name":"signal approval#1","attempts":0,"since":%[1]q,"until":%q}],"unread_signals":1}`, at(0), at(48*time.Hour)))
+		`"pending_calls":[{"name":"signal approval#1","attempts":0,"since":%[1]q,"until":%q}],"unread_signals":1,`, at(0), at(48*time.Hour)))
 	s.clock.Advance(2 * time.Hour)
 	s.requireRun(t, "show -flow retry", exitOK, "check that an engine runs this queue", "retry due now")
 }

@@ -23,10 +23,10 @@ var remedySubcommands = []subcommand{
 	{"rewind", "RUN CHECKPOINT", 2, 2, "make a paused run repeat a checkpoint and all later ones", rewindCommand},
 	{"resolve", "RUN CALL [JSON]", 2, 3, "store the outcome of a paused run's pending step or undo", resolveCommand},
 	{"backdate", "RUN NAME TIME", 3, 3, "make a paused run's unread signals count as sent earlier", backdateCommand},
-	{"erase", "RUN...", 1, -1, "delete finished workflow runs with all their descendants", eraseCommand},
 	{"limits set", "NAME", 1, 1, "override the total quota of a limit, or the quota of one key", setLimitCommand},
 	{"limits repair", "NAME", 1, 1, "repair a damaged limit, and restore its holders from the runs", repairLimitCommand},
 	{"schedules restart", "NAME", 1, 1, "continue a schedule that was cancelled or terminated", restartScheduleCommand},
+	{"erase", "RUN...", 1, -1, "delete finished workflow runs with all their descendants", eraseCommand},
 }
 
 // impliesFlow reports whether the subcommand works only on workflow runs, or their limits or schedules.

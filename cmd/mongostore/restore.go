@@ -11,6 +11,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
+const restoreProcedure = "docs/runbook.md#restoring-a-backup"
+
 // restoredStore is the execution store or the store of a queue.
 type restoredStore struct {
 	*mongostore.Store
@@ -37,7 +39,7 @@ func afterRestoreCommand(flags *flag.FlagSet) commandFunc {
 		case *pauses:
 			err = a.pauseRestoredRuns(ctx, stores)
 		case slices.ContainsFunc(stores, func(s restoredStore) bool { return s.isQueue }):
-			a.logf("without -pause, the restored workflow runs may repeat or undo effects; see docs/runbook.md#restoring-a-backup")
+			a.logf("without -pause, the restored workflow runs may repeat or undo effects; see %s", restoreProcedure)
 		}
 		if err != nil {
 			return err

@@ -25,6 +25,7 @@ type restoredRun struct {
 	PausedBefore bool              `json:"paused_before,omitempty"`
 	OpenActions  map[string]string `json:"open_actions,omitempty"` // the idempotency keys, by the names of the calls
 	Expired      []string          `json:"expired,omitempty"`      // the calls that time out as soon as the run is resumed
+	Cancelled    bool              `json:"cancelled,omitempty"`
 	Damage       string            `json:"damage,omitempty"`
 
 	backend *executionBackend
@@ -68,8 +69,11 @@ func (a *app) pauseRestoredRuns(ctx context.Context, stores []restoredStore) err
 		a.logf("%s would be paused", count)
 		return a.printRunsToCheck(ctx, runs)
 	}
-	pause := func(r *restoredRun) (bool, error) { return r.backend.PauseAfterRestore(ctx, r.ID) }
-	if _, err := changeRestoredRuns(runs, new(atomic.Int64), pause); err != nil {
+	err = forEachRestoredRun(runs, func(r *restoredRun) error {
+		_, err := r.backend.PauseAfterRestore(ctx, r.ID)
+		return err
+	})
+	if err != nil {
 		a.logf("some runs are not paused, so start no process until this command has succeeded")
 		return err
 	}
@@ -92,35 +96,40 @@ func (a *app) resumeRestoredRuns(ctx context.Context, stores []restoredStore) er
 	return a.applyChange(ctx, plannedChange{
 		affectedCount: int64(len(runs)), singularNoun: "run", pluralNoun: "runs", effectDescription: "be resumed", doneCount: &done,
 		perform: func(ctx context.Context) (int64, error) {
-			return changeRestoredRuns(runs, &done, func(r *restoredRun) (bool, error) { return r.backend.ResumeAfterRestore(ctx, r.ID) })
+			err := forEachRestoredRun(runs, func(r *restoredRun) error {
+				isResumed, err := r.backend.ResumeAfterRestore(ctx, r.ID)
+				if isResumed {
+					done.Add(1)
+				}
+				return err
+			})
+			return done.Load(), err
 		},
 	})
 }
 
-// changeRestoredRuns calls change concurrently until a call fails, and counts the changed runs in done. It skips deleted runs.
-func changeRestoredRuns(runs []*restoredRun, done *atomic.Int64, change func(*restoredRun) (bool, error)) (int64, error) {
+// forEachRestoredRun calls do concurrently until a call fails. It skips deleted runs.
+func forEachRestoredRun(runs []*restoredRun, do func(*restoredRun) error) error {
 	var failure atomic.Pointer[error]
 	wait.RunConcurrently(len(runs), func(i int) {
 		if failure.Load() != nil {
 			return
 		}
-		if isChanged, err := change(runs[i]); isChanged {
-			done.Add(1)
-		} else if err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		if err := do(runs[i]); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			failure.CompareAndSwap(nil, &err)
 		}
 	})
-	return done.Load(), *cmp.Or(failure.Load(), new(error))
+	return *cmp.Or(failure.Load(), new(error))
 }
 
-// printRunsToCheck lists the runs that may undo an effect once they are resumed: those with open actions, and those that will time out.
+// printRunsToCheck lists the runs that may undo an effect once they are resumed.
 func (a *app) printRunsToCheck(ctx context.Context, runs []*restoredRun) error {
-	_, err := changeRestoredRuns(runs, new(atomic.Int64), func(r *restoredRun) (bool, error) { return false, r.describe(ctx, a.now()) })
+	err := forEachRestoredRun(runs, func(r *restoredRun) error { return r.describe(ctx, a.now()) })
 	for _, r := range runs {
 		switch {
 		case err != nil:
 			return err
-		case len(r.OpenActions)+len(r.Expired)+len(r.Damage) == 0:
+		case len(r.OpenActions)+len(r.Expired)+len(r.Damage) == 0 && !r.Cancelled:
 		case a.jsonOutput:
 			err = a.printJSON(r)
 		default:
@@ -142,39 +151,36 @@ func (r *restoredRun) describe(ctx context.Context, now time.Time) error {
 	for _, call := range openActionCalls(d) {
 		r.OpenActions[call] = d.IdempotencyKey(call)
 	}
-	for _, call := range d.Pending {
-		kind := runformat.ParseCall(call.Name).Kind
-		canTimeOut := kind == runformat.SignalKind || kind == runformat.SelectKind || call.Name == runformat.DeadlineCall
-		if canTimeOut && !call.Until.IsZero() && !call.Until.After(now) {
-			r.Expired = append(r.Expired, call.Name)
-		}
-	}
-	if len(r.Expired) == 0 {
-		return nil
-	}
-	return r.removeHarmlessExpiries(ctx)
-}
-
-// removeHarmlessExpiries removes the waits whose signal counts as sent in time, and the wait of an editable schedule for its next time.
-func (r *restoredRun) removeHarmlessExpiries(ctx context.Context) error {
 	run, err := r.backend.Inspect(ctx, r.ID)
 	if err != nil {
 		return err
 	}
 	var state runformat.State
-	_ = json.Unmarshal(run.Data, &state) // Describe has decoded it
-	if runformat.IsCron(r.ID, run.Summary.DefinitionID, state.Input) {
-		r.Expired = nil
-	}
-	for name, call := range state.Calls {
-		isInTime := func(s runformat.Signal) bool {
-			return s.Name == call.Signal && s.Error == "" && s.At.Before(signalDeadline(&state, call))
-		}
-		if slices.ContainsFunc(state.Signals, isInTime) {
-			r.Expired = slices.DeleteFunc(r.Expired, func(expired string) bool { return expired == cmp.Or(call.Select, name) })
-		}
+	_ = json.Unmarshal(run.Data, &state)                              // Describe has decoded it
+	if !runformat.IsCron(r.ID, d.Summary.DefinitionID, state.Input) { // an editable schedule waits for its next time in a Select
+		r.Expired, r.Cancelled = expiredWaits(d.Pending, &state, now), state.Cancel
 	}
 	return nil
+}
+
+// expiredWaits returns the pending calls that time out once the run is resumed. A wait whose signal counts as sent in time does not.
+func expiredWaits(pending []flow.Pending, state *runformat.State, now time.Time) (expired []string) {
+	hasSignal := map[string]bool{}
+	for name, call := range state.Calls {
+		for _, s := range state.Signals {
+			if s.Name == call.Signal && s.Error == "" && s.At.Before(signalDeadline(state, call)) {
+				hasSignal[cmp.Or(call.Select, name)] = true
+			}
+		}
+	}
+	for _, call := range pending {
+		kind := runformat.ParseCall(call.Name).Kind
+		canTimeOut := kind == runformat.SignalKind || kind == runformat.SelectKind || call.Name == runformat.DeadlineCall
+		if canTimeOut && !call.Until.IsZero() && !call.Until.After(now) && !hasSignal[call.Name] {
+			expired = append(expired, call.Name)
+		}
+	}
+	return expired
 }
 
 // openActionCalls returns the actions that the run may still undo, each followed by its undo, which may have run after the backup.
@@ -191,6 +197,9 @@ func (r *restoredRun) print(a *app) {
 	line := fmt.Sprintf("%s %s", a.queueFlag(r.Queue), shellQuoteID(r.ID))
 	if r.PausedBefore {
 		line += "  (paused before the restore)"
+	}
+	if r.Cancelled {
+		line += "  (cancelled)"
 	}
 	a.printf("%s\n", line)
 	for _, call := range slices.Sorted(maps.Keys(r.OpenActions)) {

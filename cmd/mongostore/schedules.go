@@ -25,8 +25,8 @@ type scheduleRow struct {
 	LastRun    string    `json:"last_run,omitempty"`
 	LastStatus string    `json:"last_status,omitempty"`
 
-	isProblem, isEditable bool
-	dueAt                 time.Time
+	isProblem, isEditable, isRestored bool
+	dueAt                             time.Time
 }
 
 func (s scheduleRow) itemID() string { return s.ID }
@@ -40,6 +40,7 @@ func (x *executionBackend) readSchedules(ctx context.Context) ([]scheduleRow, er
 func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 	for _, s := range all {
 		row := scheduleRow{Name: s.Name, ID: s.ID, State: s.State, Next: s.Next, isProblem: s.IsProblem, dueAt: s.DueAt()}
+		row.isRestored = s.PausedAfterRestore
 		if row.isEditable = s.IsEditable(); s.Spec.Cron != "" {
 			row.Cron, row.Zone = s.Spec.Cron, cmp.Or(s.Spec.Zone, "UTC")
 		}
@@ -110,6 +111,9 @@ func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
 		return level, name + " has been overdue for " + a.formatAge(s.dueAt),
 			"check that some process calls Engine.Run for this queue and has a free worker; see " + a.suggest("show", s.ID)
 	case runquery.SchedulePaused:
+		if s.isRestored {
+			return level, name + " is paused after a restore, and starts no runs", "follow " + restoreProcedure
+		}
 		return level, name + " is paused, and starts no runs", "to end the pause, run " + a.suggest("resume -yes", s.ID)
 	case runquery.ScheduleHeldUp:
 		return level, name + " starts no runs until its run " + shellQuoteID(s.WaitsFor) + " has finished",

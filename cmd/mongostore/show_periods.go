@@ -2,10 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runformat"
 )
 
 // periodRow is a flow.Period. Scripts depend on its JSON field names.
@@ -18,31 +22,48 @@ type periodRow struct {
 }
 
 // showPeriod prints one period of a run, by default the current one. If call is not empty, it prints only the key of that call.
-func (x *executionBackend) showPeriod(ctx context.Context, id string, number int, call string) error {
+func (x *executionBackend) showPeriod(ctx context.Context, id string, number int, call string) (err error) {
 	a := x.app
-	run, err := x.engine.Describe(ctx, id)
-	if err == nil && number != 0 && number != run.Period {
-		if !slices.ContainsFunc(run.EndedPeriods, func(p flow.Period) bool { return p.Number == number }) {
-			return &exitError{exitNotFound, a.nameItem(id) + " has not kept that period", "for its periods, see " + a.suggest("show", id)}
-		}
+	var run *flow.Description
+	if number == 0 {
+		run, err = x.engine.Describe(ctx, id)
+	} else {
 		run, err = x.engine.DescribePeriod(ctx, id, number)
 	}
-	if err != nil {
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return &exitError{exitNotFound, a.nameItem(id) + " has not kept that period", "for its periods, see " + a.suggest("show", id)}
+	case err != nil:
 		return err
-	}
-	d := newRunDetails(run)
-	switch key := run.IdempotencyKey(call); {
-	case call != "" && key == "":
-		return &exitError{exitNotFound, "no key is known for " + shellQuoteID(call), "write 'step NAME', 'action NAME' or 'undo NAME'"}
-	case call != "" && a.jsonOutput:
-		return a.printJSON(map[string]any{"idempotency_keys": map[string]string{call: key}})
 	case call != "":
-		a.printf("%s\n", key)
+		return a.printKeyOf(run, call)
 	case a.jsonOutput:
-		return a.printJSON(d)
-	default:
-		d.printPeriod(a, id)
+		return a.printJSON(newRunDetails(run))
 	}
+	newRunDetails(run).printPeriod(a, id)
+	return nil
+}
+
+// printKeyOf prints the key of a step's latest retry, which differs from that of an earlier failure if a rewind lies between them.
+func (a *app) printKeyOf(run *flow.Description, call string) error {
+	known, wanted := newRunDetails(run).KeysByCall, runformat.ParseCall(call)
+	for name := range known {
+		c := runformat.ParseCall(name)
+		if wanted.Kind == runformat.StepKind && wanted.Resumes == 0 && c.Name == wanted.Name && c.Resumes > runformat.ParseCall(call).Resumes {
+			call = name
+		}
+	}
+	key := run.IdempotencyKey(call)
+	if key == "" {
+		return &exitError{exitNotFound, "no key is known for " + shellQuoteID(call), "write 'step NAME', 'action NAME' or 'undo NAME'"}
+	}
+	if !slices.Contains(slices.Collect(maps.Values(known)), key) {
+		a.logf("the run has no record of %s in this period, so check the spelling; a call with this name would get this key", shellQuoteID(call))
+	}
+	if a.jsonOutput {
+		return a.printJSON(map[string]any{"idempotency_keys": map[string]string{call: key}})
+	}
+	a.printf("%s\n", key)
 	return nil
 }
 
@@ -62,7 +83,11 @@ func (d *runDetails) printPeriod(a *app, id string) {
 }
 
 func (p periodRow) summary() string {
-	return joinWords([]string{formatTime(p.StartedAt), "to", formatTime(p.EndedAt) + ",", "ended by", p.EndedBy, p.Status})
+	text := formatTime(p.StartedAt) + " to " + formatTime(p.EndedAt) + ", ended by " + p.EndedBy
+	if p.Status != "" {
+		text += ", after it was " + p.Status
+	}
+	return escapeLine(text)
 }
 
 // printEndedPeriods says which earlier steps the run has had, and how to see them.
@@ -83,6 +108,6 @@ func (d *runDetails) printEndedPeriods(a *app) {
 		a.printf("... %d earlier; use -json to show all\n", omitted)
 	}
 	for _, p := range d.EndedPeriods[omitted:] {
-		a.printf("%3d  %s\n", p.Number, escapeLine(p.summary()))
+		a.printf("%3d  %s\n", p.Number, p.summary())
 	}
 }

@@ -81,7 +81,7 @@ func TestShowPrintsTheKeysOfFinishedAndPendingCalls(t *testing.T) {
 	})
 	for _, c := range []struct{ input, finished, pending []string }{
 		{[]string{"quote", "notify"}, []string{"step quote"}, []string{"step notify"}},
-		{[]string{"boat"}, nil, []string{"action boat"}},
+		{[]string{"boat"}, nil, []string{"step boat"}},
 		{[]string{"hotel", "car"}, []string{"action hotel", "action car", "undo car"}, []string{"undo hotel"}},
 	} {
 		id := c.input[0]
@@ -117,4 +117,33 @@ func TestShowPrintsTheKeyOfOneCall(t *testing.T) {
 	s.runFor(t, shippingTimeout+time.Second)
 	require.Equal(t, s.bank.onlyKeyOf(t, "mail shipped")+"\n", mail)
 	require.Equal(t, s.bank.onlyKeyOf(t, "refund refunded")+"\n", refund)
+}
+
+func TestKeyOfAStepIsThatOfItsLatestRetry(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newBankShop(t)
+	s.setUp(t)
+	var keys []string
+	w := flow.Register(s.orders, "declined twice", func(c *flow.Context, _ int) (int, error) {
+		return 0, flow.Do(c, "charge", func(ctx context.Context) error {
+			if keys = append(keys, flow.IdempotencyKey(ctx)); len(keys) < 3 {
+				return errors.New("declined")
+			}
+			return nil
+		}, flow.StepOptions{MaxAttempts: 1})
+	})
+	_, err := w.Start(t.Context(), "r", 0)
+	require.NoError(t, err)
+	s.runFor(t, 0)
+	s.requireRun(t, "resume -flow r -yes", exitOK)
+	s.runFor(t, 0)
+	s.requireRun(t, "pause -flow r -yes", exitOK)
+	s.requireShell(t, "rewind r 'retry 1 charge' -yes", exitOK)
+	s.requireRun(t, "resume -flow r -yes", exitOK)
+	s.catchUp(t)
+
+	require.NotEqual(t, keys[0], keys[2])
+	require.Equal(t, runResult{exitOK, keys[2] + "\n", ""}, s.requireShell(t, "show r -key-of 'step charge'", exitOK))
+	s.requireShell(t, "show r -key-of 'step chrage'", exitOK, "check the spelling")
 }

@@ -34,8 +34,12 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
+		effect := "be started for the workflow " + shellQuoteID(workflow) + ", with the ID " + shellQuoteID(id)
+		if len(args) < 3 {
+			effect += " and the input null"
+		}
 		return a.changeRuns(ctx, []string{id}, runChange{
-			effectDescription: "be started for the workflow " + shellQuoteID(workflow), createsRun: true,
+			effectDescription: effect, createsRun: true,
 			check: func(_ context.Context, x *executionBackend, run *mongostore.Inspection) error {
 				if err := a.checkNamesOfStart(run.Summary, workflow, id, opts); err != nil {
 					return err

@@ -18,6 +18,8 @@ var (
 	notPausedFilter = e("paused_at", op("$exists", false))
 	pausedFilter    = e("paused_at", op("$exists", true))
 	hasNoHolderExpr = isUnset("$lease.token")
+
+	pausedAfterRestoreFilter = e("$expr", compare("$restored_at", "$eq", "$paused_at")) // also matches if both are missing
 )
 
 // PausedSince returns when the execution was paused, or 0 if that time is damaged.
@@ -51,15 +53,20 @@ func (r *Rules) rescheduleStages(now float64) bson.A {
 // lease. rescheduleStages must follow.
 var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
-// Pause returns the conditions and update that pause an execution.
+// Pause returns the conditions and update that pause an execution. They also take over a pause of PauseAfterRestore, or an operator could
+// not keep one doubtful run from being resumed with the others.
 func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
-	return bson.D{notPausedFilter}, append(bson.A{op("$set", op("paused_at", now))}, r.rescheduleStages(now)...)
+	conditions = op("$or", bson.A{bson.D{notPausedFilter}, bson.D{pausedAfterRestoreFilter}})
+	return conditions, r.pauseStages(now, removeField)
 }
 
 // PauseAfterRestore is like Pause, and marks the pause. The mark repeats the time, because the Resume of earlier releases leaves it behind.
 func (r *Rules) PauseAfterRestore(now float64) (conditions bson.D, update bson.A) {
-	conditions, update = r.Pause(now)
-	return conditions, append(update, op("$set", op("restored_at", now)))
+	return bson.D{notPausedFilter}, r.pauseStages(now, now)
+}
+
+func (r *Rules) pauseStages(now float64, mark any) bson.A {
+	return append(bson.A{op("$set", bson.D{e("paused_at", ifNull("$paused_at", now)), e("restored_at", mark)})}, r.rescheduleStages(now)...)
 }
 
 // IsPausedAfterRestore reports whether PauseAfterRestore has begun the execution's current pause.
@@ -71,7 +78,7 @@ func IsPausedAfterRestore(doc bson.Raw) bool {
 // ResumeAfterRestore is like Resume, but leaves a pause that PauseAfterRestore has not begun.
 func (r *Rules) ResumeAfterRestore(now float64) (conditions bson.D, update bson.A) {
 	conditions, update = r.Resume(now)
-	return append(conditions, e("$expr", compare("$restored_at", "$eq", "$paused_at"))), update
+	return append(conditions, pausedAfterRestoreFilter), update
 }
 
 // Resume returns the conditions and update that end a pause and any backoff. The duration of the pause is not counted

@@ -20,8 +20,11 @@ type EndedPeriod struct {
 	LacksKeys   bool          `json:"lacks_keys,omitempty"` // see State.LacksKeys
 }
 
-// EndedPeriodsMember is the name by which a search of a snapshot's text finds State.EndedPeriods.
-const EndedPeriodsMember = "ended_periods"
+// The names by which a search of a snapshot's text finds State.EndedPeriods and State.Orphans.
+const (
+	EndedPeriodsMember = "ended_periods"
+	OrphansMember      = "orphans"
+)
 
 // The values of EndedPeriod.EndedBy.
 const (

@@ -33,6 +33,18 @@ func (s *Store) Count(ctx context.Context, g GenerationID) (int, error) {
 	return len(docs), err
 }
 
+// ReadStartedChildren returns the IDs of the children that a generation has started.
+func (s *Store) ReadStartedChildren(ctx context.Context, g GenerationID) (ids []string, _ error) {
+	docs, err := s.findAll(ctx, g.filterByKind(runformat.ChildStartKind), nil)
+	starts, err := parseCheckpoints(g, docs, err)
+	for _, cp := range starts {
+		if id, ok := cp.StartedChild(); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids, err
+}
+
 func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint, error) {
 	if err != nil {
 		return nil, fmt.Errorf("flow: read checkpoints of run %q: %w", g.Run, err)

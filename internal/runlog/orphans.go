@@ -41,13 +41,13 @@ func (c *OrphanCleaner) SelectKept(ctx context.Context, ids []string) ([]string,
 
 // BeforePurge implements hook.PurgeHook.
 func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error) {
-	stored, err := c.readDocumentSets(ctx, ids)
+	stored, err := c.readGenerations(ctx, ids)
 	if err != nil {
 		return nil, err
 	}
 	var sets []documentSet
-	for _, id := range ids {
-		sets = append(sets, stored[id]...)
+	for id, run := range stored {
+		sets = append(sets, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
 	}
 	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
@@ -65,24 +65,34 @@ func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	return sets
 }
 
-// readDocumentSets returns the documentSets of each run that exists. To avoid transferring snapshots, the server searches their
-// text for the first "generation". That field must precede the run's labels and its parent link.
-func (c *OrphanCleaner) readDocumentSets(ctx context.Context, ids []string) (map[string][]documentSet, error) {
+// orphanSets returns the documents of run.Orphans. An orphan may also name a log that Erase has dropped, but the current log stays.
+func orphanSets(id string, run *runformat.State) (sets []documentSet) {
+	for _, orphan := range run.Orphans {
+		if sets = append(sets, GenerationID{orphan, id}); orphan != run.Stream.Origin {
+			sets = append(sets, logID{orphan, id})
+		}
+	}
+	return sets
+}
+
+// readGenerations returns the runs that exist, with only the members that name generations. To avoid transferring snapshots, the server
+// searches their text. The run's own "generation" must therefore precede its labels and its parent link.
+func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]*runformat.State, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
-	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField)
+	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField, orphansField)
 	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
 	}
-	sets := make(map[string][]documentSet, len(docs))
+	runs := make(map[string]*runformat.State, len(docs))
 	for _, doc := range docs {
-		id := rawbson.String(doc.Lookup("_id"))
-		var run runformat.State
+		run := new(runformat.State)
 		run.Generation, run.Stream.Origin = objectIDIn(doc, "member"), originOf(doc)
 		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan handles damage
-		sets[id] = documentSets(id, &run)
+		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(orphansField.Key))), &run.Orphans)
+		runs[rawbson.String(doc.Lookup("_id"))] = run
 	}
-	return sets, nil
+	return runs, nil
 }
 
 // deleteIfOrphaned deletes each of the sets that no run has, and returns the others. A run that cannot be read keeps its sets.
@@ -103,16 +113,16 @@ func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 	for i, set := range sets {
 		ids[i] = set.owner().Run
 	}
-	stored, err := c.readDocumentSets(ctx, ids)
+	stored, err := c.readGenerations(ctx, ids)
 	if err != nil {
 		return nil, nil, err
 	}
 	isOrphan, errs := make([]bool, len(sets)), make([]error, len(sets))
 	wait.RunConcurrently(len(sets), func(i int) {
-		switch own, exists := stored[ids[i]]; {
+		switch run, exists := stored[ids[i]]; {
 		case !exists:
 			isOrphan[i] = true
-		case !slices.Contains(own, sets[i]):
+		case !slices.Contains(documentSets(ids[i], run), sets[i]):
 			isOrphan[i], errs[i] = c.confirmOrphan(ctx, sets[i])
 		}
 	})
@@ -126,7 +136,7 @@ func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 	return orphans, kept, cmp.Or(errs...)
 }
 
-// confirmOrphan loads the set's run, because the text search of readDocumentSets can be wrong about a damaged snapshot.
+// confirmOrphan loads the set's run, because the text search of readGenerations can be wrong about a damaged snapshot.
 func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
 	var r storedRun
 	switch err := c.checkpoints.runs.Load(ctx, set.owner().Run, &r); {
@@ -159,13 +169,9 @@ func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) erro
 	return nil
 }
 
-// DeleteGenerations removes the checkpoints of generations that the run has dropped.
-func (c *OrphanCleaner) DeleteGenerations(ctx context.Context, id string, generations []bson.ObjectID) error {
-	var sets []documentSet
-	for _, generation := range generations {
-		sets = append(sets, GenerationID{generation, id})
-	}
-	return c.Delete(ctx, sets...)
+// DeleteOrphans removes the documents of the generations that the run has dropped.
+func (c *OrphanCleaner) DeleteOrphans(ctx context.Context, id string, run *runformat.State) error {
+	return c.Delete(ctx, orphanSets(id, run)...)
 }
 
 // DeleteRun removes the checkpoints, the log and the orphans of a run that has been deleted, or that Erase has given an empty generation.
@@ -173,11 +179,7 @@ func (c *OrphanCleaner) DeleteGenerations(ctx context.Context, id string, genera
 // The run must be deleted first, and an activation checks its run again after reading the checkpoints. Otherwise a stalled engine could
 // find the run without its checkpoints, and repeat its steps.
 func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
-	sets := documentSets(id, run)
-	for _, orphan := range run.Orphans {
-		sets = append(sets, GenerationID{orphan, id}, logID{orphan, id})
-	}
-	return c.Delete(ctx, sets...)
+	return c.Delete(ctx, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
 }
 
 func (c *OrphanCleaner) noteFailure(sets []documentSet) {

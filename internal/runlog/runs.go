@@ -36,7 +36,10 @@ const objectIDTextSize = 24
 // originField projects the Stream.Origin of a run's snapshot, for originOf.
 var originField = bson.E{Key: "origin", Value: document.SnapshotStringExpr(runformat.StreamOriginMember, objectIDTextSize)}
 
-var endedPeriodsField = bson.E{Key: "periods", Value: document.SnapshotArrayExpr(runformat.EndedPeriodsMember)}
+var (
+	endedPeriodsField = bson.E{Key: "periods", Value: document.SnapshotArrayExpr(runformat.EndedPeriodsMember)}
+	orphansField      = bson.E{Key: "orphans", Value: document.SnapshotArrayExpr(runformat.OrphansMember)}
+)
 
 func originOf(doc bson.Raw) bson.ObjectID { return objectIDIn(doc, originField.Key) }
 

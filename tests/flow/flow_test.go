@@ -10,7 +10,8 @@
 //   - action, payment: actions and their undos; steps with IgnoreCancel that a deploy hides
 //   - state, request: SetState; Ask and Answer
 //   - rewind, resolve, repair: Rewind; ResolveStep; crashes, sizes and codecs of both
-//   - stream, limits, schedule, cron, retention: the features with those names
+//   - stream, limits, schedule, cron, retention, periods, erase: the features with those names
+//   - keys: the idempotency keys that Describe and the log report
 //   - lease: lost leases, crashes, stalled engines and commits that take the lease
 //   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown
 //   - storage: the stored format, codecs, numbers and size limits

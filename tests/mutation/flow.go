@@ -134,8 +134,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Delete frees the slot of a running step", File: "flow/control.go",
-		Old: "} else if keepsSlots {",
-		New: "} else if false && keepsSlots {",
+		Old: "if keepsSlots {",
+		New: "if false && keepsSlots {",
 	},
 
 	// Each of these reverts the fix of a fault that an earlier release had.
