@@ -26,7 +26,7 @@ type RunRef struct {
 // After a crash or an error of the database, repeat the call. Until then, the remaining runs may have no steps, and cannot be resumed.
 //
 // Returns ErrConflict if one of the runs is unfinished, may still be executing a step, or has yet to notify its parent, cancel its children
-// or free a slot. Nothing is deleted then, unless that run has changed during the call.
+// or free a slot, or if a deleted child has left a run. Nothing is deleted then, unless a run has changed during the call.
 // Returns ErrNotFound if there is nothing to delete, and ErrDamaged if one of the runs cannot be read.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Erase(ctx context.Context, id string) error {
@@ -124,7 +124,7 @@ func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, qu
 	}
 	// Other queues may use the parent's ID too.
 	parent.children = slices.DeleteFunc(children, func(child *erasedRun) bool { return child.Parent.Queue != parent.queue.name })
-	return e.addChildrenOfDeletedChildren(ctx, parent, queues)
+	return e.checkDeletedChildren(ctx, parent, queues)
 }
 
 func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string) (children []*erasedRun, _ error) {
@@ -147,8 +147,9 @@ func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string)
 	return children, nil
 }
 
-// addChildrenOfDeletedChildren bridges a child that the retention has deleted. Only the checkpoints that Erase deletes still have its ID.
-func (e *Engine) addChildrenOfDeletedChildren(ctx context.Context, parent *erasedRun, queues []string) error {
+// checkDeletedChildren refuses if a child that the retention has deleted may have left a descendant, which would keep the customer's data.
+// Only the operator can decide that, because another customer's run may have had the deleted child's ID.
+func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, queues []string) error {
 	isDeleted := map[string]bool{}
 	for _, generation := range slices.Concat(parent.Orphans, parent.KeptGenerations()) {
 		ids, err := parent.queue.checkpoints.ReadStartedChildren(ctx, generationID{Generation: generation, Run: parent.ID})
@@ -169,7 +170,8 @@ func (e *Engine) addChildrenOfDeletedChildren(ctx context.Context, parent *erase
 			_, _, err = q.leases.CheckPause(ctx, r.ParentID) // if that run exists, it only shares its ID with the deleted child
 		}
 		if errors.Is(err, mongostore.ErrNotFound) {
-			parent.children = append(parent.children, r)
+			return fmt.Errorf("%w: run %q may descend from %q through the deleted run %q; if it does, first erase that ID in the queue %q",
+				mongostore.ErrConflict, r.ID, parent.ID, r.ParentID, r.Parent.Queue)
 		} else if err != nil {
 			return err
 		}

@@ -149,7 +149,8 @@ func (s *bankShop) startLoad(t *testing.T) (ids []string) {
 		if err == nil && i%2 == 0 {
 			err = s.orders.Signal(t.Context(), id, "shipped", nil, "carrier")
 		}
-		if !assert.NoError(t, err) {
+		if err != nil {
+			t.Errorf("place %s: %v", id, err)
 			break
 		}
 		ids = append(ids, id)

@@ -81,7 +81,7 @@ func TestShowPrintsTheKeysOfFinishedAndPendingCalls(t *testing.T) {
 	})
 	for _, c := range []struct{ input, finished, pending []string }{
 		{[]string{"quote", "notify"}, []string{"step quote"}, []string{"step notify"}},
-		{[]string{"boat"}, nil, []string{"step boat"}},
+		{[]string{"boat"}, nil, []string{"action boat"}},
 		{[]string{"hotel", "car"}, []string{"action hotel", "action car", "undo car"}, []string{"undo hotel"}},
 	} {
 		id := c.input[0]
@@ -91,7 +91,7 @@ func TestShowPrintsTheKeysOfFinishedAndPendingCalls(t *testing.T) {
 		text, shown := s.requireRun(t, "show -flow "+id, exitOK).out, s.requireRun(t, "show -flow -json "+id, exitOK).jsonLines(t)[0]
 		for _, name := range append(c.finished, c.pending...) {
 			key := s.bank.onlyKeyOf(t, name)
-			require.Regexp(t, regexp.QuoteMeta(name)+"  .*\n(    .*\n)?(.* step .*\n    .*\n)?    idempotency key "+key+"\n", text)
+			require.Regexp(t, regexp.QuoteMeta(name)+"  .*\n(    .*\n)?    idempotency key "+key+"\n", text)
 			require.Subset(t, shown["idempotency_keys"], map[string]any{name: key})
 		}
 		require.Regexp(t, "pending calls\n.* 1 attempt.*\n.*\n    idempotency key "+s.bank.onlyKeyOf(t, c.pending[0]), text)
@@ -136,7 +136,7 @@ func TestKeyOfAStepIsThatOfItsLatestRetry(t *testing.T) {
 	_, err := w.Start(t.Context(), "r", 0)
 	require.NoError(t, err)
 	s.runFor(t, 0)
-	s.requireRun(t, "resume -flow r -yes", exitOK)
+	require.NoError(t, s.orders.Resume(t.Context(), "r"))
 	s.runFor(t, 0)
 	s.requireRun(t, "pause -flow r -yes", exitOK)
 	s.requireShell(t, "rewind r 'retry 1 charge' -yes", exitOK)

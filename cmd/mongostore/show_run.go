@@ -297,9 +297,7 @@ func (d *runDetails) printCheckpoints(a *app) {
 			a.printf("(recovered from a crash, a lost lease or a database error)\n")
 		}
 		a.printCall(formatTime(cp.At)+"  "+formatCallName(cp.Name)+"  "+summary, cp.Error+string(cp.Value))
-		if cp.Kind != "action" || d.KeysByCall[runformat.StepCall(runformat.ParseCall(cp.Name).Name, 0)] == "" { // or its step shows the key
-			d.printKey(a, cp.Name)
-		}
+		d.printKey(a, cp.Name)
 	}
 }
 

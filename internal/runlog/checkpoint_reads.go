@@ -33,14 +33,11 @@ func (s *Store) Count(ctx context.Context, g GenerationID) (int, error) {
 	return len(docs), err
 }
 
-// ReadStartedChildren returns the IDs of the children that a generation has started.
+// ReadStartedChildren returns the IDs of the children that a generation has started. It skips damaged checkpoints.
 func (s *Store) ReadStartedChildren(ctx context.Context, g GenerationID) (ids []string, _ error) {
-	docs, err := s.findAll(ctx, g.filterByKind(runformat.ChildStartKind), nil)
-	starts, err := parseCheckpoints(g, docs, err)
-	for _, cp := range starts {
-		if id, ok := cp.StartedChild(); ok {
-			ids = append(ids, id)
-		}
+	docs, err := s.findAll(ctx, append(g.filterByKind(runformat.ChildStartKind), bson.E{Key: "kind", Value: KindResult}), document.OnlyID)
+	for _, doc := range docs {
+		ids = append(ids, runformat.ParseCall(rawbson.String(doc.Lookup("_id", "name"))).Name)
 	}
 	return ids, err
 }

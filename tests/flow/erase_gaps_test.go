@@ -14,7 +14,7 @@ import (
 
 // This file tests Erase on families that have a gap, and what other calls do after an interrupted Erase.
 
-func TestEraseFindsTheChildrenOfADeletedChild(t *testing.T) {
+func TestEraseRefusesWhileADeletedChildHasLeftARun(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, other := f.engine(flow.Options{}), f.engine(flow.Options{Queue: "other"})
@@ -28,10 +28,8 @@ func TestEraseFindsTheChildrenOfADeletedChild(t *testing.T) {
 		f.drain(other)
 		require.NoError(t, e.Delete(f.ctx(), "child"))
 
-		runs, err := e.PreviewErase(f.ctx(), "r")
-		require.NoError(t, err)
-		require.Equal(t, []flow.RunRef{{ID: "r"}, {ID: "grandchild"}}, runs)
-		interruptErase(f, "r")
+		requireEraseRefused(f, mongostore.ErrConflict, `run "grandchild" may descend from "r" through the deleted run "child"`)
+		require.NoError(t, e.Erase(f.ctx(), "child"))
 		require.NoError(t, e.Erase(f.ctx(), "r"))
 		require.Empty(t, dumpDatabase(f).ofRuns().search("grandchild"))
 		f.requireStatus(other, "unrelated", "DONE")
