@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -99,11 +100,17 @@ func TestStepsJoinTheTraceOfTheRequest(t *testing.T) {
 		pairs := append(more, "shop", "north", "mongostore.flow.run.id", run, "mongostore.flow.workflow", workflow, "mongostore.flow.step", step)
 		return append(attributes(pairs...), attribute.Int("mongostore.flow.attempt", attempt))
 	}
-	require.ElementsMatch(t, stepAttributes("o-1", "order", "charge", 1, "error.type", "*mongostore.ValidationError"), charges[0].Attributes)
-	require.ElementsMatch(t, stepAttributes("o-1", "order", "charge", 2), charges[1].Attributes)
-	require.ElementsMatch(t, stepAttributes("o-1/ship", "single", "work", 1), shipments[0].Attributes)
+	failed := stepAttributes("o-1", "order", "charge", 1, "error.type", "*mongostore.ValidationError")
+	require.ElementsMatch(t, failed, withoutKey(charges[0].Attributes))
+	require.ElementsMatch(t, stepAttributes("o-1", "order", "charge", 2), withoutKey(charges[1].Attributes))
+	require.ElementsMatch(t, stepAttributes("o-1/ship", "single", "work", 1), withoutKey(shipments[0].Attributes))
 	require.Equal(t, []codes.Code{codes.Error, codes.Unset}, []codes.Code{charges[0].Status.Code, charges[1].Status.Code})
 	require.Contains(t, charges[0].Status.Description, "is declined")
+}
+
+// withoutKey removes the idempotency key, which differs between test runs and has a test of its own.
+func withoutKey(all []attribute.KeyValue) []attribute.KeyValue {
+	return slices.DeleteFunc(slices.Clone(all), func(a attribute.KeyValue) bool { return a.Key == "mongostore.flow.idempotency_key" })
 }
 
 func TestStepStartsNewTrace(t *testing.T) {
@@ -196,6 +203,6 @@ func TestSpansOfActions(t *testing.T) {
 		require.Len(t, spans, 1, name)
 		require.Equal(t, request.SpanID(), spans[0].Parent.SpanID())
 		want = append(want, attributes("mongostore.flow.run.id", "r", "mongostore.flow.workflow", "trip")...)
-		require.ElementsMatch(t, want, spans[0].Attributes)
+		require.ElementsMatch(t, want, withoutKey(spans[0].Attributes))
 	}
 }
