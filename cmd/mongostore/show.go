@@ -20,7 +20,8 @@ import (
 
 func showCommand(flags *flag.FlagSet) commandFunc {
 	period := flags.Int("period", 0, "show the steps of the run's period `NUMBER`; implies -flow")
-	keyOf := flags.String("key-of", "", "print only the idempotency key of `CALL`, such as 'step charge', even if the run has not reached it; implies -flow")
+	keyOf := flags.String("key-of", "",
+		"print only the idempotency key of `CALL`, such as 'step charge', even if the run has not reached it; implies -flow")
 	return func(ctx context.Context, a *app, args []string) error {
 		if a.useOutbox {
 			return a.showEvent(ctx, args[0])

@@ -89,7 +89,8 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 		since := op("$min", bson.A{now, op("$add", bson.A{state + ".since", pausedFor})})
 		return cond(isTimeExpr(state+".since"), op("since", since), nil)
 	}
-	stages := bson.A{saveRevokedLeaseStage, updateRetryStatesStage(skipPause("$lease"), skipPause), op("$unset", bson.A{"paused_at", "restored_at"})}
+	endPause := op("$unset", bson.A{"paused_at", "restored_at"})
+	stages := bson.A{saveRevokedLeaseStage, updateRetryStatesStage(skipPause("$lease"), skipPause), endPause}
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 
