@@ -177,3 +177,25 @@ func TestWaitWithABackdatedSignalIsNotListedAsExpired(t *testing.T) {
 	}
 	require.NotContains(t, s.requireRun(t, "after-restore -resume", exitDryRun, "action charge").out, "expired")
 }
+
+func TestBackdatedSignalCompletesAnOrder(t *testing.T) {
+	t.Parallel()
+	s := newBankShop(t)
+	_, err := s.order.Start(t.Context(), "order", purchase{})
+	require.NoError(t, err)
+	_, err = s.orders.Drain(t.Context())
+	require.NoError(t, err)
+	backdate := s.backdateLine("order", time.Minute)
+
+	s.requireRun(t, "pause -flow order -yes", exitOK)
+	s.clock.Advance(2 * shippingTimeout)
+	require.NoError(t, s.orders.Signal(t.Context(), "order", "shipped", nil, ""))
+	s.requireRun(t, backdate+" -yes", exitOK, "1 of 1 run")
+	s.requireRun(t, "resume -flow order -yes", exitOK)
+	s.clock.Advance(24 * time.Hour) // the command makes the run due by the system's clock
+	_, err = s.orders.Drain(t.Context())
+	require.NoError(t, err)
+
+	require.Equal(t, "DONE", s.summaryOf(t, "order").Status)
+	require.Empty(t, s.bank.keysOf("refund order"))
+}
