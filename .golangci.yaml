@@ -58,6 +58,46 @@ linters:
               desc: imports testcontainers-go; use internal/testenv/mongod instead
             - pkg: github.com/testcontainers
               desc: test-only dependency in a package that users build
+        # The layers, from the lowest; see CONTRIBUTING.md#source-layout. With list-mode lax, a package may import anything
+        # from other modules, and from this one only what allow lists.
+        layer-base:
+          files: ["**/internal/base/**", "**/internal/texts/**", "!$test"]
+          list-mode: lax
+          allow:
+            - github.com/execstore/mongostore/internal/base
+            - github.com/execstore/mongostore/internal/texts
+          deny: &this-module
+            - pkg: github.com/execstore/mongostore
+              desc: a package may import only its own layer and lower ones
+        layer-storage:
+          files: ["**/internal/storage/**", "!$test"]
+          list-mode: lax
+          allow:
+            - github.com/execstore/mongostore/internal/base
+            - github.com/execstore/mongostore/internal/storage
+            - github.com/execstore/mongostore/internal/texts
+          deny: *this-module
+        layer-stores:
+          files: ["${base-path}/*.go", "${base-path}/outbox/*.go", "!$test"]
+          list-mode: lax
+          allow:
+            - github.com/execstore/mongostore$
+            - github.com/execstore/mongostore/internal/base
+            - github.com/execstore/mongostore/internal/storage
+            - github.com/execstore/mongostore/internal/texts
+          deny: *this-module
+        layer-runs:
+          files: ["**/internal/admin/**", "**/internal/runs/**", "!$test"]
+          list-mode: lax
+          allow:
+            - github.com/execstore/mongostore$
+            - github.com/execstore/mongostore/internal/admin
+            - github.com/execstore/mongostore/internal/base
+            - github.com/execstore/mongostore/internal/runs
+            - github.com/execstore/mongostore/internal/storage
+            - github.com/execstore/mongostore/internal/texts
+            - github.com/execstore/mongostore/outbox
+          deny: *this-module
     errcheck:
       exclude-functions: # errors from writing to a terminal, hash or buffer are not actionable
         - fmt.Fprint

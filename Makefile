@@ -61,7 +61,8 @@ OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
 ALL_PKGS      = $(call list_packages,.)
 
 # The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
-RACE_PKGS = ./tests/flow ./tests/store ./outbox . ./flow $(addprefix ./internal/,runner batch notify limits sequence readahead scanbound mongox)
+RACE_PKGS = ./tests/flow ./tests/store ./outbox . ./flow ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
+	$(addprefix ./internal/storage/,runner notify sequence readahead scanbound)
 
 # $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
 rerun = .bin/rerun $(1) .bin/$(2).json .bin/$(3).json $(TEST) $(3) $(4)
@@ -73,7 +74,7 @@ run_elections   = $(call rerun,elections:,$(1),$(1)-elections,-p 1 -parallel 1 $
 
 # $(call cover_flags,NAME) records the coverage of the run NAME.
 cover_flags = $(if $(COVER),-coverpkg=$(COVERED) -coverprofile=.bin/$(1).out)
-COVERED     = .,./outbox,./flow,./internal/runlog
+COVERED     = .,./outbox,./flow,./internal/runs/runlog
 
 # The part of test/sharded that .ci/run full runs: contract topics and other tests whose commands differ most behind a router.
 SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|OutcomeReplicated|Targeting
@@ -205,7 +206,7 @@ test/core: ## run the tests of the stores and flow that depend most on the serve
 	@$(TOOLS)
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) \
 		-run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
-		$(TESTFLAGS) ./tests/store ./outbox ./tests/flow ./tests/commands ./internal/mongox ./internal/runquery
+		$(TESTFLAGS) ./tests/store ./outbox ./tests/flow ./tests/commands ./internal/base/mongox ./internal/runs/runquery
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
@@ -213,7 +214,7 @@ test/sharded: ## run the store contract, the outbox and flow suites and the test
 	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./tests/flow ./flow ./internal/runquery
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./tests/flow ./flow ./internal/runs/runquery
 	@$(WITHMONGO) -only sharded -memory -- $(DEFER_ELECTIONS) $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
 	@$(call run_elections,sharded,$(TESTFLAGS))
 
@@ -253,7 +254,7 @@ test/driver: ## run core tests with the newest driver, which go mod tidy selects
 	@$(TOOLS) && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
 	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
 	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
-	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/mongox ./internal/codec && \
+	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/base/mongox ./internal/base/codec && \
 		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./tests/flow"
 
 .PHONY: cover cover/check

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/batch"
+	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

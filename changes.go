@@ -18,10 +18,10 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // Changes holds everything that one Commit writes besides the snapshot. The zero value writes only the

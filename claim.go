@@ -13,12 +13,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/readahead"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/scanbound"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/readahead"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
 )
 

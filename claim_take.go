@@ -14,10 +14,10 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // This file contains the writes that lease the due executions selected in claim.go. A claim normally takes two commands. A query reads the

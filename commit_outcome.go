@@ -10,11 +10,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/batch"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/batch"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // A commit whose reply was lost may be applied, not applied, or still in flight. The store resolves the

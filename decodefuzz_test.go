@@ -14,9 +14,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/cursor"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/base/cursor"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // Sentinel errors. Test for them with errors.Is, and use errors.As with the error types below for details.

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/jsonmerge"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/base/jsonmerge"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // Header holds the fields of an execution that the store manages. Embed it by value in your own struct, and a

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/codec"
+	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 type (

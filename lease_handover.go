@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // If a relay of the store has a free worker, a commit takes the lease on the events that it emits. It then hands the

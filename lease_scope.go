@@ -9,9 +9,9 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // leaseScope is a relay's state while it delivers the entries of one lease. The handlers' ctx carries it.

@@ -7,7 +7,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/texts"
 )
 

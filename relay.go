@@ -15,13 +15,13 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/scanbound"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Handlers are the functions that a Relay calls to deliver entries. If a handler returns nil, the entry is

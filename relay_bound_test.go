@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/scanbound"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/scanbound"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/scanbound"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/scanbound"
 )
 
 type relayLeaseSource struct{ *Relay }

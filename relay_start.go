@@ -3,9 +3,9 @@ package mongostore
 import (
 	"context"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // A crashed process cannot write, so a crash counts as an attempt only if the attempt's start was stored.

@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // AfterRestore prepares a database that was restored from a backup. Without it, new events and spawns get the entry IDs

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
 // ShardOptions configures Store.Shard. The zero value suits any IDs.

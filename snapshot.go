@@ -12,9 +12,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/jsonmerge"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/base/jsonmerge"
+	"github.com/execstore/mongostore/internal/storage/document"
 )
 
 // Codec encodes and decodes snapshots and events. Marshal receives the value passed to Commit or set in

@@ -13,16 +13,16 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/batch"
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/notify"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/sequence"
+	"github.com/execstore/mongostore/internal/base/batch"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/notify"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/sequence"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // Store keeps executions in one collection, one document per execution. It is safe for concurrent use. It

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Action is a registered effect with input In and result Out, which the engine can undo. It is safe for concurrent use.

@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // Keep marks a point of no return: the actions that the branch has completed so far are never undone. They include the actions of a

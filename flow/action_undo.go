@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file decides which actions to undo once the workflow function has returned, and undoes them from stored data alone.

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // activation is one replay of a run's function, from its wake event until all branches have returned or stopped. One

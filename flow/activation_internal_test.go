@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // A fixed limit would override a longer Config.OpTimeout, and a step with a slow write would repeat forever.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // loadRun sets the activation's event and its initial run.

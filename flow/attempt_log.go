@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // attemptLog records running and failed attempts, for Describe, Stats and the monitor. The status alone cannot show that a step keeps

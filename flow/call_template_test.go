@@ -3,13 +3,13 @@ package flow
 import (
 	"os"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file is the template for CONTRIBUTING.md#adding-a-kind-of-call. It is only compiled, so that a rename cannot outdate it.
 var _ = hostname
 
-// A real kind belongs in internal/runformat/calls.go.
+// A real kind belongs in internal/storage/runformat/calls.go.
 const hostnameKind runformat.CallKind = "hostname"
 
 // hostname returns the name of the host that first reached the call, on every replay.

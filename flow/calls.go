@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, or the deadline of StartOptions.Timeout if that

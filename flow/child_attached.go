@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Child is a run that StartChild has started. It is valid in all branches of the parent run, until the parent continues as new. A Child is

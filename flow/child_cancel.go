@@ -7,8 +7,8 @@ import (
 	"errors"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // childCancellation is a request to cancel the attached children of one generation of a run.

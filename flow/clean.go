@@ -3,7 +3,7 @@ package flow
 import (
 	"sync"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. If the run was clean when

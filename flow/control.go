@@ -8,7 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // cronSupport implements hook.CronSupport.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file delays a run until StartOptions.At.

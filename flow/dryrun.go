@@ -6,8 +6,8 @@ import (
 	"maps"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing. A

@@ -3,7 +3,7 @@ package flow
 import (
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file keeps a cancelled run from making calls in search of checkpoints that need no undoing.

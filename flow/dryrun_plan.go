@@ -3,8 +3,8 @@ package flow
 import (
 	"maps"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // cancelPlan says which calls of a cancelled run are still made, so that the replay reaches its stored checkpoints. Suppose that a run has

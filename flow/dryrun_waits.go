@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 )
 

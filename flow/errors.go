@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // Sentinel errors. Test for them with errors.Is. The other errors of an Engine are those of package mongostore.

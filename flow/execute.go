@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.

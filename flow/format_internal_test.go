@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // These texts pin the names and the order of the stored members. A new member may be added; no other may change.

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // interruptions cancels the ctx of running steps that have StepOptions.Interruptible, once their run is cancelled or has ended.

@@ -6,7 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The

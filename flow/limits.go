@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // Limit restricts the runs and steps that name it in a Ticket, across all engines of a queue. Each takes a slot, and waits

@@ -3,7 +3,7 @@ package flow
 import (
 	"fmt"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Map calls fn for each item, in order and with at most limit items in progress, and returns the results in that order. Each

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file stores and restores how many items of a Map have begun. Even a cancelled run must replay all begun items, or it could not undo

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // finishedRunsCountInterval is how often the stored counts of finished runs are updated. A monitor must read the newer runs one by one.

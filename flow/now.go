@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Now returns the time at which the run first reached the call, by Config.Clock, in UTC and whole milliseconds. It stores a checkpoint, so

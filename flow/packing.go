@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // To pack a payload is to store its JSON text as base64, which adds a third to its size. Normally the text is stored in a JSON string,

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // A branch that must wait is parked: its goroutine stays while another branch works. Once no branch works, the parked branches stop, and

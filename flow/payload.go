@@ -7,7 +7,7 @@ import (
 	"reflect"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/codec"
+	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 // These constants cap encoded values, so that a checkpoint, or a run with its input, result and unread signals, fits a document of 16 MiB.

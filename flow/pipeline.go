@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // checkpointPipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // publisher passes the state and the replies of a replay to its commits. activation.stateMu guards the fields.

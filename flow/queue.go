@@ -6,10 +6,10 @@ import (
 	"sync"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/hook"
 )
 
 // queue is the storage of the runs of one queue.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Answer waits for one request from Engine.Ask, calls fn with its payload, and replies with fn's result. The wait is a WaitForSignal, with

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // SignalWithStart sends a signal as Engine.Signal does. In the same commit, it first starts the run if the ID has none, or replaces

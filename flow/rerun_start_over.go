@@ -8,7 +8,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file handles a signal from SignalWithStart that arrives just before its run ends. The commit that finishes the run also replaces

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Handle refers to the run with an ID, and after StartOptions.Rerun to the run that has replaced it. It is safe for concurrent use.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // setFailedCalls records which calls Resume would retry. Call it after run.finish, which would erase the record.

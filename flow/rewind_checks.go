@@ -3,8 +3,8 @@ package flow
 import (
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // checkActionStates refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.

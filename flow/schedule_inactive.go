@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file restarts a stopped schedule. It also updates the stored next time of a stopped or paused schedule that a deploy has changed.

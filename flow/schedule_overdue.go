@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that

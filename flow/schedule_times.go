@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file decides which times of a schedule get a run. It does not access the database.

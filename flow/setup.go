@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
 // Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Signal sends a payload to a run, for a WaitForSignal with the same name. The run need not be waiting yet.

@@ -5,7 +5,7 @@ import (
 	"context"
 	"reflect"
 
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
 // SetState publishes v as the run's state, for Engine.State. It encodes v at once, and writes nothing. Once the function returns, or

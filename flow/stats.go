@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // Stats holds the counts that show whether a queue is healthy.

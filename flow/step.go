@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // StepOptions configures the attempts of a step. A zero field takes its value from Options.Step.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention, or if

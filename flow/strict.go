@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file compares a run's stored calls with those of its function, for Options.Strict and CheckReplay.

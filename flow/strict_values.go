@@ -9,9 +9,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // valueChecker makes an activation and its dry runs reject a stored value that would lose a member when it is decoded. It remembers the

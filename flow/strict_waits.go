@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // No checkpoint shows that a run has reached Child.Wait, or what an unfinished Select waits for, so a strict run stores both. Otherwise a

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file changes a run's tickets. Each change replaces r.Tickets with a new slice, because copies of the run may share the old one.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // ticketChanges holds what an activation has done to the run's tickets. It holds changes instead of a copy, because a limit may admit

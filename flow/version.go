@@ -3,7 +3,7 @@ package flow
 import (
 	"fmt"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. That is the version of the

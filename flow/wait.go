@@ -3,9 +3,9 @@ package flow
 import (
 	"time"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // WaitForSignal returns the payload of the oldest unread signal with the given name, and suspends the run until

@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
 // runWaiter is a call of Result or Ask. It polls its run, and also receives the run if this engine commits the awaited change.

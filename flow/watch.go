@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runlog"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // startWatcher starts the background work of a long activation. That work lasts until stop is called. For example, one branch may execute a

@@ -16,7 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/outbox"
 )
 

@@ -12,8 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // crashPoint is the moment just before or just after a write. The zero value means that there is no crash.

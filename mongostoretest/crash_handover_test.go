@@ -15,10 +15,10 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // TestCrashAroundCommitsThatTakeOrEndALease lets its steps run an engine, because Drain accepts no handover.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/outbox"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/storage/hook"
 )
 
 // runsFileFormat must be raised only for a change that earlier releases would misread. They ignore added members.

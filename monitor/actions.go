@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // maxFormBytes limits the body of a POST request. It is large because a form can submit many long IDs.

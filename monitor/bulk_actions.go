@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // bulkAction acts on the runs that a preview has found.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/causes"
+	"github.com/execstore/mongostore/internal/base/causes"
 )
 
 // causeListing is a listing of failures that can be summarized and filtered by cause. Causes have no index, so a

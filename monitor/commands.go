@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 // A suggested command has every flag that selects its store, even an empty one. Otherwise a default or the operator's

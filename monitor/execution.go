@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 type executionPage struct {

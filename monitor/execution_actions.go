@@ -10,7 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, error) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // quotaForm overrides one quota. Its fields start from the quota in effect, because an override replaces all of it.

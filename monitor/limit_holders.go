@@ -3,8 +3,8 @@ package monitor
 import (
 	"slices"
 
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 type holderRow struct {

@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // checkForLimits reports whether the queue has ever had a limit. Until then, the monitor reads none of the limits'

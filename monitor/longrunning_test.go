@@ -9,7 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"

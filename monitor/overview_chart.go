@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // finishedCharts shows the finished runs of one or more queues.

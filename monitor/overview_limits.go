@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // readLimitFindings adds the limits that need an operator.

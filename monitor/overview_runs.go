@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"

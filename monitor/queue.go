@@ -3,8 +3,8 @@ package monitor
 import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // runQueue is the queue of package flow whose runs the execution store holds.

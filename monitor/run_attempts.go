@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // attemptRow is an attempt in progress, or consecutive attempts of a step that have failed with the same error.

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // The bounds of a run's tree.

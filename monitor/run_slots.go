@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // slotRow is a slot of a limit that a run or one of its steps holds or waits for.

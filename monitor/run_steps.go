@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // stepChart is one page of a run's calls, in start order and on one time axis.

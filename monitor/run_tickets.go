@@ -1,7 +1,7 @@
 package monitor
 
 import (
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // ticketsByCall returns the tickets in a run's snapshot by the names of their pending calls. Such a name cannot be parsed,

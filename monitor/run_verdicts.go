@@ -7,7 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // skipOutcomes has the outcome of each verdict that leaves a run unchanged. The monitor does not skip paused runs.

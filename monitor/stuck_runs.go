@@ -7,9 +7,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/causes"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/base/causes"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // stuckRunsPage is the Stuck page of a queue. It lists the failing runs, and then those whose entry is stuck.

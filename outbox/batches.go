@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
 const bsonStringOverheadBytes = 16 // BSON framing of one string in an array

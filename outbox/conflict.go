@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 const (

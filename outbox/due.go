@@ -11,9 +11,9 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/scanbound"
-	"github.com/execstore/mongostore/internal/sharding"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/sharding"
+	"github.com/execstore/mongostore/internal/storage/scanbound"
 )
 
 // findDueHandlers returns the handlers that have a due delivery. next is the earliest due time among the remaining

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
 // Errors specific to this package. It also returns ErrInvalid, ErrLeaseLost, ErrTooLarge and

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
 // SetWallClock sets the clock that schedules periodic work such as repairs, so that a test sees the same

@@ -15,7 +15,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/base/cursor"
 	"github.com/execstore/mongostore/internal/testenv/fuzzdocs"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )

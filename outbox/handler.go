@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/texts"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // The methods in this file let package runner claim, renew, release and process a subscription's deliveries.

@@ -11,7 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/texts"
 )
 

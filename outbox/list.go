@@ -10,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/cursor"
+	"github.com/execstore/mongostore/internal/base/cursor"
 )
 
 // ListOptions filters and paginates Store.List. An empty filter field matches all deliveries.

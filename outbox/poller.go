@@ -7,7 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/sharding"
+	"github.com/execstore/mongostore/internal/base/sharding"
 )
 
 // poller runs the queries with which one call polls for deliveries, and records whether their results were incomplete. It

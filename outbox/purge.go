@@ -12,9 +12,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/sharding"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/sharding"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // PurgeOptions selects the deliveries that Store.Purge deletes. At least one time must be set.

@@ -7,7 +7,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/sharding"
+	"github.com/execstore/mongostore/internal/base/sharding"
 )
 
 // The methods in this file keep a shard that is down from delaying the deliveries on the other shards.

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
 // shardKeyField is the field by which deliveries may be sharded.

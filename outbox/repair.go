@@ -8,8 +8,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/sharding"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/sharding"
 )
 
 // Deliveries with the same handler and key form a queue and run one at a time. A queue is stalled if its

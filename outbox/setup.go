@@ -5,7 +5,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
 // Setup creates the collections and their indexes, including the "bell" collection through which processes

@@ -3,8 +3,8 @@ package outbox
 import (
 	"context"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
 // Shard does what Setup does, and shards the collections: events and keys by {_id: "hashed"}, and deliveries

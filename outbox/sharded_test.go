@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )

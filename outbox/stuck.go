@@ -7,8 +7,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/cursor"
-	"github.com/execstore/mongostore/internal/rawbson"
+	"github.com/execstore/mongostore/internal/base/cursor"
+	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
 // An unfinished delivery is stuck if an attempt has failed or its handler has been running too long. The

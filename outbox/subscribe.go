@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/codec"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/base/codec"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // Payload is the body of an event. Each payload type declares its own event type name, so a handler cannot

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // Handlers claim deliveries when a publisher signals new work, when the next known delivery becomes due, and

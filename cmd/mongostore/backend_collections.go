@@ -9,12 +9,12 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/notify"
-	"github.com/execstore/mongostore/internal/rawbson"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/notify"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // This file names and finds collections and indexes. It must work for a user with the role in docs/reference.md#privileges,

@@ -6,8 +6,8 @@ import (
 	"iter"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it waits for a timer.

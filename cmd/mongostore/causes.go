@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/execstore/mongostore/internal/causes"
+	"github.com/execstore/mongostore/internal/base/causes"
 )
 
 // filterByCause yields the entries whose error matches the value of a -cause flag. The value may be pasted from

@@ -8,7 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 func discardCommand(flags *flag.FlagSet) commandFunc {

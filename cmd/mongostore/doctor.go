@@ -10,9 +10,9 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
 // doctorCheck passes if it reports no finding and returns no error. A check that has examined nothing must

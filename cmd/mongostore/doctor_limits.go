@@ -3,8 +3,8 @@ package main
 import (
 	"context"
 
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // findLimits sets x.limits if the selected queue has limits. It leaves errors to the checks "rights" and "limits".

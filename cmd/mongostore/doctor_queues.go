@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
 // Unless a flag selects one part, doctor repeats some checks for each queue. Their names get queueCheckPrefix there, because a

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // reportFailingRuns reports the runs that flow.Stats counts as failing: the blocked ones, and the others.

@@ -12,8 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
 func checkExecutionSetup(ctx context.Context, x *checkup) error {

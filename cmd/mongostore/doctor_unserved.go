@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
 // Workers do not store which definitions or handlers they serve, so this file infers it from their leases. If no

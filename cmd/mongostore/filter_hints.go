@@ -11,7 +11,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/causes"
+	"github.com/execstore/mongostore/internal/base/causes"
 	"github.com/execstore/mongostore/outbox"
 )
 

@@ -3,7 +3,7 @@ package main
 import (
 	"strings"
 
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 // withStore adds the flags that select the current store to the arguments of a suggested command. Without them,

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // This file finds the limits of a queue, and names them in messages.

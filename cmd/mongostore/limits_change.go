@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // quotaFlags holds the flags of `limits set`. An empty text means that the flag is absent.

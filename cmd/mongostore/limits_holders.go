@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // noteIdleHolders says which runs keep their slots of a limit until an operator acts.

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
 // The numbers of keys that the text output shows, apart from those with an override.

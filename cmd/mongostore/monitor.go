@@ -9,7 +9,7 @@ import (
 	"net/http"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/webserver"
+	"github.com/execstore/mongostore/internal/base/webserver"
 	"github.com/execstore/mongostore/monitor"
 )
 

@@ -13,7 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/execstore/mongostore/internal/webserver"
+	"github.com/execstore/mongostore/internal/base/webserver"
 )
 
 const (

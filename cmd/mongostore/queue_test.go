@@ -13,9 +13,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/document"
-	"github.com/execstore/mongostore/internal/runner"
-	"github.com/execstore/mongostore/internal/shardkey"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )

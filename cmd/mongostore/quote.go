@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 const maxShownIDBytes = 1000

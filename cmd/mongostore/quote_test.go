@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

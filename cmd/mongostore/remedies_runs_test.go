@@ -8,7 +8,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/texts"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runquery"
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/shellword"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 func rewindCommand(flags *flag.FlagSet) commandFunc {

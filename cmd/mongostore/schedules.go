@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // scheduleRow is the output of the schedules subcommand. Scripts depend on its JSON field names.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // periodRow is a flow.Period. Scripts depend on its JSON field names.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/causes"
-	"github.com/execstore/mongostore/internal/runformat"
-	"github.com/execstore/mongostore/internal/shellword"
+	"github.com/execstore/mongostore/internal/base/causes"
+	"github.com/execstore/mongostore/internal/base/shellword"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // runDetails is what the show subcommand adds for a workflow run. Scripts depend on the JSON field names.

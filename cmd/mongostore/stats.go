@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 func statsCommand(flags *flag.FlagSet) commandFunc {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/indexes"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/monitor"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/examples/internal/harness"
-	"github.com/execstore/mongostore/internal/webserver"
+	"github.com/execstore/mongostore/internal/base/webserver"
 	"github.com/execstore/mongostore/monitor"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // execute is the workflow function of a schedule's own run. Each generation starts the run that its input names, waits for the next time or

@@ -11,9 +11,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/mongox"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Spec says when a schedule starts runs.

@@ -7,7 +7,7 @@ import (
 	"context"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin/hook"
+	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/outbox"
 )
 

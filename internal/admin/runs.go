@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin/hook"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore

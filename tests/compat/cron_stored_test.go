@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/flow/cron"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/tests/compat/stored"

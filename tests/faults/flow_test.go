@@ -18,8 +18,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // make test/faults/flow sets these. The test then runs on one topology, kills its server five times and is recorded.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // This file submits the work of TestAcrossHosts, and measures when it is normal.

@@ -15,7 +15,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/wait"
+	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // This file has the part of TestLimitsSurviveKills that uses splitQueue. Its runs go on for as long as those of the first queue.

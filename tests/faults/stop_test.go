@@ -16,9 +16,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/wait"
 	"github.com/execstore/mongostore/outbox"
 )
 

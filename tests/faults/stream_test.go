@@ -12,8 +12,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 func TestStreamYieldsOnlyItemsThatSurviveAServerCrash(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/mongostoretest"
 )
 

@@ -14,9 +14,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/indexes"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/limits"
-	"github.com/execstore/mongostore/internal/runformat"
+	"github.com/execstore/mongostore/internal/runs/limits"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // rewindSaga adds an operator, whose engine has no workflows, to the run "r" of a saga.

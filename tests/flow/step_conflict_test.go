@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runner"
+	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -17,11 +17,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/internal/document"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/testenv/leasewatch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // TestHandoversInModel adds calls of Start and Signal on an engine that is in Run. They hand the run to that engine,

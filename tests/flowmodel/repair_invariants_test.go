@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/runquery"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // repairLedger has the consequences of a run's repairs for its later attempts.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 

@@ -35,22 +35,22 @@ var outboxEdits = []Edit{
 
 var rootEdits = []Edit{
 	{
-		Rule: "a commit that takes the lease counts as a started attempt", File: "internal/document/commit_lease.go",
+		Rule: "a commit that takes the lease counts as a started attempt", File: "internal/storage/document/commit_lease.go",
 		Old: `dst = bsoncore.AppendBooleanElement(dst, "queued", true)`,
 		New: "",
 	},
 	{
-		Rule: "a commit takes the lease ahead of older events", File: "internal/document/filter.go",
+		Rule: "a commit takes the lease ahead of older events", File: "internal/storage/document/filter.go",
 		Old: "dst = r.appendIdleConditions(dst, c.Now)",
 		New: "",
 	},
 	{
-		Rule: "flow: the last commit ends the lease of a paused run", File: "internal/document/commit_lease.go",
+		Rule: "flow: the last commit ends the lease of a paused run", File: "internal/storage/document/commit_lease.go",
 		Old: `e("dead.in_flight", op("$ne", c.Acks.Token)), notPausedFilter})`,
 		New: `e("dead.in_flight", op("$ne", c.Acks.Token))})`,
 	},
 	{
-		Rule: "commit does not compare the version", File: "internal/document/filter.go",
+		Rule: "commit does not compare the version", File: "internal/storage/document/filter.go",
 		Old: `dst = rawbson.AppendInt(dst, "version", c.OldVersion)`,
 		New: "",
 	},
@@ -60,52 +60,52 @@ var rootEdits = []Edit{
 		New: `return false, errors.New("the version has not moved"), nil; matched, err := s.sendCommit(ctx, a)`,
 	},
 	{
-		Rule: "commit does not compare the commit ID", File: "internal/document/filter.go",
+		Rule: "commit does not compare the commit ID", File: "internal/storage/document/filter.go",
 		Old: "if c.Base.Version != 0 {",
 		New: "if false {",
 	},
 	{
-		Rule: "ack does not check the lease token", File: "internal/document/filter.go",
+		Rule: "ack does not check the lease token", File: "internal/storage/document/filter.go",
 		Old: `if c.Acks.Token != "" {`,
 		New: "if false {",
 	},
 	{
-		Rule: "ack does not check the lease token", File: "internal/document/lease.go",
+		Rule: "ack does not check the lease token", File: "internal/storage/document/lease.go",
 		Old: `return append(ByID(id), e("lease.token", token))`,
 		New: "return ByID(id)",
 	},
 	{
-		Rule: "ack does not check the lease token", File: "internal/document/lease.go",
+		Rule: "ack does not check the lease token", File: "internal/storage/document/lease.go",
 		Old: `return append(AnyID(ids), e("lease.token", op("$in", tokens)))`,
 		New: "return AnyID(ids)",
 	},
 	{
-		Rule: "claim does not check which leases it won", File: "internal/document/lease.go",
+		Rule: "claim does not check which leases it won", File: "internal/storage/document/lease.go",
 		Old: `Filter: append(AnyID(ids), e("lease.token", token))`,
 		New: "Filter: AnyID(ids)",
 	},
 	{
-		Rule: "claim returns entries from a stale read", File: "internal/document/claim.go",
+		Rule: "claim returns entries from a stale read", File: "internal/storage/document/claim.go",
 		Old: `filter = append(filter, r.pendingEntriesFilter("$eq", read)...)`,
 		New: "",
 	},
 	{
-		Rule: "concurrent commits share sequence numbers", File: "internal/sequence/allocator.go",
+		Rule: "concurrent commits share sequence numbers", File: "internal/storage/sequence/allocator.go",
 		Old: "ticket.batch.firstAllocated[counter] + ticket.offsetInBatch[counter]",
 		New: "ticket.batch.firstAllocated[counter]",
 	},
 	{
-		Rule: "reserved sequence numbers ignore other writers", File: "internal/sequence/reserve.go",
+		Rule: "reserved sequence numbers ignore other writers", File: "internal/storage/sequence/reserve.go",
 		Old: "counters[counter] != r.sparesByCounter[counter].lastWrittenCounter",
 		New: "counters[counter].Last < 0",
 	},
 	{
-		Rule: "group commit hides conflicts", File: "internal/batch/updates.go",
+		Rule: "group commit hides conflicts", File: "internal/base/batch/updates.go",
 		Old: "results[e.Index] = Result[bool]{",
 		New: "results[e.Index] = Result[bool]{Value: true, ",
 	},
 	{
-		Rule: "a batched insert hides a duplicate ID", File: "internal/batch/inserts.go",
+		Rule: "a batched insert hides a duplicate ID", File: "internal/base/batch/inserts.go",
 		Old: "results[e.Index] = Result[bool]{",
 		New: "results[e.Index] = Result[bool]{Value: true, ",
 	},

@@ -98,12 +98,12 @@ var flowEdits = []Edit{
 		New: "_ = e.orphanScanner.Scan(ctx, now, cutoff); if _, err := e.runs.Purge(",
 	},
 	{
-		Rule: "flow: retention removes the checkpoints before their run", File: "internal/document/delete.go",
+		Rule: "flow: retention removes the checkpoints before their run", File: "internal/storage/document/delete.go",
 		Old: `Filter: AnyID(ids), Fields: op("member"`,
 		New: `Filter: append(AnyID(ids), e("finished_at", nil)), Fields: op("member"`,
 	},
 	{
-		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "internal/runlog/checkpoint_store.go",
+		Rule: "flow: the loser of a duplicate insert keeps its own result", File: "internal/runs/runlog/checkpoint_store.go",
 		Old: "return parseCheckpoint(g, stored)",
 		New: "return cp, nil",
 	},
@@ -118,17 +118,17 @@ var flowEdits = []Edit{
 		New: "= g.mayCancelStep || false",
 	},
 	{
-		Rule: "flow: a pass admits its choice although the limit's commit has failed", File: "internal/limits/pass.go",
+		Rule: "flow: a pass admits its choice although the limit's commit has failed", File: "internal/runs/limits/pass.go",
 		Old: "<-decided; return err == nil",
 		New: "<-decided; return true",
 	},
 	{
-		Rule: "flow: a slot stays taken after its ticket is gone", File: "internal/limits/holders.go",
+		Rule: "flow: a slot stays taken after its ticket is gone", File: "internal/runs/limits/holders.go",
 		Old: "return !exists || ",
 		New: "return !exists && r.version == 0 || ",
 	},
 	{
-		Rule: "flow: a terminated run frees its slot while its step runs", File: "internal/limits/holders.go",
+		Rule: "flow: a terminated run frees its slot while its step runs", File: "internal/runs/limits/holders.go",
 		Old: "TicketWaiting || !r.isLeased)",
 		New: "TicketWaiting || true)",
 	},

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/codec"
+	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 // exerciseGoTypes checks execution types that hold more than plain data, such as locks and interfaces.

@@ -10,8 +10,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/wait"
 )
 
 // exerciseShedding checks that a server which rejects commands under overload only delays work.

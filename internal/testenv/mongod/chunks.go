@@ -13,7 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
-	"github.com/execstore/mongostore/internal/mongox"
+	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
 // The functions in this file take a client of a router and a namespace ns of the form "database.collection".

@@ -24,7 +24,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/tests/compat/workflows"
 )

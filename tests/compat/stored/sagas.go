@@ -9,7 +9,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/limits"
+	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/mongostoretest"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )

@@ -1,0 +1,277 @@
+package limits
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+const (
+	maxAdmissionsPerPass = 100
+	// maxExceptKeys keeps a query below MongoDB's 16 MiB. The chooser reads the waiters of any further full keys, and skips them.
+	maxExceptKeys = 50_000
+	// A page that follows one with only full keys has this many entries for each of those keys, up to maxKeysPerRead.
+	entriesPerFullKey = 32
+)
+
+// ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. It writes
+// nothing to the database; the pass commits the result.
+type ticketChooser struct {
+	runStore               storeInternals
+	limit                  *limitState
+	usage                  *limitUsage
+	now                    time.Time
+	needsOtherTicketsIndex bool            // some tickets of this limit are in indexes.OtherTickets
+	ticketHasSlot          map[string]bool // by ticket ID, for both existing and new holders
+	admissionsInFlight     int             // tickets that earlier passes are still admitting; the indexes may still list them
+
+	newHolders []holder
+	queuesRead []*keyQueue
+	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A finished
+	// run is still in the index if it was finished by an earlier release, which knew nothing of limits.
+	finishedRunsInIndex, runsWithMalformedEntry []string
+}
+
+var errBadIndexEntry = errors.New("an index entry must be rewritten")
+
+// remainingAdmissions returns how many more tickets the pass may choose.
+func (c *ticketChooser) remainingAdmissions() int {
+	if c.usage.isDocumentFull() {
+		return 0
+	}
+	return max(min(c.usage.freeSlotsInTotal(), maxAdmissionsPerPass-c.admissionsInFlight-len(c.newHolders)), 0)
+}
+
+func (c *ticketChooser) chooseTickets(ctx context.Context) error {
+	for rest := (waiterFilter{limitName: c.limit.ID}); c.remainingAdmissions() > 0; {
+		top, err := c.readWaiters(ctx, rest, c.remainingAdmissions()+c.admissionsInFlight+1)
+		if err != nil || len(top.waiters) == 0 {
+			return err
+		}
+		priority := top.waiters[0].priority
+		hasLower := top.waiters[len(top.waiters)-1].priority < priority
+		level := waiterFilter{limitName: c.limit.ID, priority: &priority}
+		head := waiterPage{waiters: top.filteredBy(level).waiters, hasAllWaiters: top.hasAllWaiters || hasLower}
+		if err := c.chooseWithinPriority(ctx, level, head); err != nil || top.hasAllWaiters && !hasLower {
+			return err
+		}
+		rest.belowPriority = &priority
+	}
+	return nil
+}
+
+// chooseWithinPriority assigns slots to the tickets of one priority in rounds, in which each key gets at most one slot. It first completes
+// the round that an earlier pass began. level is the filter for that priority, and head is the first page of waiters that match level.
+func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFilter, head waiterPage) error {
+	current, hasRound := c.limit.Rounds[strconv.Itoa(*level.priority)]
+	if last := head.waiters[len(head.waiters)-1].key; hasRound && !head.hasAllWaiters && last == current.Key {
+		// The round continues after the last key of head. Usually no later key has waiters, and checking that once here saves queries below.
+		after := level
+		after.afterKey = &last
+		next, err := c.readWaiters(ctx, after, 1)
+		if err != nil {
+			return err
+		}
+		head.hasNoLaterKeys = len(next.waiters) == 0
+	}
+	if hasRound {
+		rest, known := level, waiterPage{}
+		if rest.afterKey, rest.maxTicketID = &current.Key, current.Newest; head.hasAllKeys() {
+			known = head.filteredBy(rest)
+		}
+		if _, err := c.chooseOnePerKey(ctx, rest, known, current.Newest); err != nil {
+			return err
+		}
+	}
+	// When a later pass continues this round, it skips tickets issued after now. Otherwise a steady supply of new keys, such as order-101,
+	// order-102 and so on, would keep the round from ending, and the first keys would never get another slot.
+	newest := NewTicketID(c.now)
+	served, err := c.chooseOnePerKey(ctx, level, head, newest)
+	for err == nil && len(served) > 0 && c.remainingAdmissions() > 0 {
+		served, err = c.chooseOnePerQueue(ctx, served, newest, false)
+	}
+	return err
+}
+
+// chooseOnePerKey assigns one slot to each key that matches f, while slots remain, and returns the queues that got one. known holds the
+// first waiters that match f if the caller has already read them, and is empty otherwise.
+func (c *ticketChooser) chooseOnePerKey(
+	ctx context.Context, f waiterFilter, known waiterPage, newest string,
+) (served []*keyQueue, err error) {
+	for p := known; ; {
+		queues := groupIntoKeyQueues(p)
+		c.queuesRead = append(c.queuesRead, queues...)
+		if err := c.usage.addRecordsOfKeys(ctx, keysOfQueues(queues)); err != nil {
+			return served, err
+		}
+		areAllFull := len(queues) > 0 && !slices.ContainsFunc(queues, func(q *keyQueue) bool { return c.usage.freeSlotsForKey(q.key) > 0 })
+		more, err := c.chooseOnePerQueue(ctx, queues, newest, f.maxTicketID != "")
+		if served = append(served, more...); err != nil || p.hasAllKeys() || c.remainingAdmissions() == 0 {
+			return served, err
+		}
+		if len(queues) > 0 {
+			f.afterKey = &queues[len(queues)-1].key
+		}
+		// Size the next page by the number of keys in this one. Only one entry per key is needed, so a large page would be wasted on a key
+		// with thousands of waiting runs.
+		size := min(2*max(len(queues), 1), c.remainingAdmissions()+1)
+		if areAllFull && c.limit.IsSplit { // the query could not exclude them, and thousands more may follow
+			size = min(entriesPerFullKey*len(queues), maxKeysPerRead)
+		}
+		if p, err = c.readWaiters(ctx, f, size); err != nil {
+			return served, err
+		}
+	}
+}
+
+// chooseOnePerQueue assigns one slot to each queue whose quota allows it, and returns those queues. isEarlierRound means that an earlier
+// pass began this round, so tickets with IDs above newest are too new for it and are skipped. The caller's query cannot exclude them all:
+// it checks only the oldest ticket of each index entry, and the same entry may also list newer tickets.
+func (c *ticketChooser) chooseOnePerQueue(
+	ctx context.Context, queues []*keyQueue, newest string, isEarlierRound bool,
+) (served []*keyQueue, err error) {
+	for _, q := range queues {
+		if c.remainingAdmissions() == 0 || c.usage.freeSlotsForKey(q.key) <= 0 {
+			continue
+		}
+		h, ok, err := c.oldestTicketWithoutSlot(ctx, q, len(queues))
+		if err != nil {
+			return served, err
+		}
+		if !ok || isEarlierRound && h.Ticket > newest {
+			continue
+		}
+		h.IsKeyRated = c.limit.quotaOfKey(h.Key).Rate > 0
+		h.IsRated = h.IsKeyRated || c.limit.totalQuota().Rate > 0
+		c.usage.addHolder(h)
+		c.newHolders, c.ticketHasSlot[h.Ticket], served = append(c.newHolders, h), true, append(served, q)
+		c.limit.Rounds = setInMap(c.limit.Rounds, strconv.Itoa(q.priority), roundRobinPosition{Key: q.key, Newest: newest})
+	}
+	return served, nil
+}
+
+// keyQueue holds the waiting tickets of one key and priority that have been read so far.
+type keyQueue struct {
+	priority         int
+	key              string
+	tickets          []holder // oldest first
+	indexEntriesRead int      // one entry can list several tickets
+	isFullyRead      bool
+}
+
+func keysOfQueues(queues []*keyQueue) (keys []string) {
+	for _, q := range queues {
+		keys = append(keys, q.key)
+	}
+	return keys
+}
+
+// keysLeftWaiting returns the keys that the chooser has seen, and that may still have tickets without a slot.
+func (c *ticketChooser) keysLeftWaiting() []string {
+	return keysOfQueues(slices.DeleteFunc(slices.Clone(c.queuesRead), func(q *keyQueue) bool {
+		return q.isFullyRead && !slices.ContainsFunc(q.tickets, func(h holder) bool { return !c.ticketHasSlot[h.Ticket] })
+	}))
+}
+
+func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
+	for i, w := range p.waiters {
+		if i == 0 || w.key != p.waiters[i-1].key {
+			queues = append(queues, &keyQueue{priority: w.priority, key: w.key, isFullyRead: true})
+		}
+		q := queues[len(queues)-1]
+		for _, id := range w.ticketIDs {
+			q.tickets = append(q.tickets, holder{Ticket: id, Run: w.runID, Key: w.key, Version: w.runVersion})
+		}
+		q.indexEntriesRead++
+	}
+	for i, q := range queues {
+		slices.SortFunc(q.tickets, func(a, b holder) int { return strings.Compare(a.Ticket, b.Ticket) })
+		if i == len(queues)-1 && !p.hasAllWaiters {
+			// This key may have unread entries. Entries sort by their oldest ticket, so after n entries only n tickets are sure to be the oldest.
+			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
+		}
+	}
+	return queues
+}
+
+// oldestTicketWithoutSlot returns the next ticket of q to admit, and reads more tickets into q if necessary. queueCount is the number of
+// queues that compete for the remaining slots, and determines how many entries are worth reading.
+func (c *ticketChooser) oldestTicketWithoutSlot(ctx context.Context, q *keyQueue, queueCount int) (_ holder, ok bool, _ error) {
+	for {
+		if i := slices.IndexFunc(q.tickets, func(h holder) bool { return !c.ticketHasSlot[h.Ticket] }); i >= 0 {
+			return q.tickets[i], true, nil
+		}
+		if q.isFullyRead {
+			return holder{}, false, nil
+		}
+		share := min(c.remainingAdmissions()/queueCount+1, c.usage.freeSlotsForKey(q.key))
+		p, err := c.readWaiters(ctx, waiterFilter{limitName: c.limit.ID, priority: &q.priority, key: &q.key}, q.indexEntriesRead+share)
+		if err != nil || len(p.waiters) == 0 {
+			return holder{}, false, err
+		}
+		*q = *groupIntoKeyQueues(p)[0]
+	}
+}
+
+// readWaiters returns at least the first n waiters that match f, or all if there are fewer. It merges both ticket indexes. Unless f selects
+// a single key, it skips the keys that are known to have no free slot.
+func (c *ticketChooser) readWaiters(ctx context.Context, f waiterFilter, n int) (waiterPage, error) {
+	if f.key == nil {
+		full := slices.DeleteFunc(c.usage.keysWithoutFreeSlots(), func(key string) bool { return f.afterKey != nil && key <= *f.afterKey })
+		f.exceptKeys = full[:min(len(full), maxExceptKeys)]
+	}
+	p, err := c.readWaitersFromIndex(ctx, f, n, false)
+	if err != nil || !c.needsOtherTicketsIndex {
+		return p, err
+	}
+	others, err := c.readWaitersFromIndex(ctx, f, n, true)
+	merged := newCompletePage(slices.Concat(p.waiters, others.waiters))
+	for _, part := range []waiterPage{p, others} {
+		if err == nil && !part.hasAllWaiters {
+			merged = merged.truncatedAfter(part.waiters[len(part.waiters)-1])
+		}
+	}
+	return merged, err
+}
+
+func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter, n int, isOtherIndex bool) (waiterPage, error) {
+	docs, err := c.runStore.Find(ctx, f.query(n, isOtherIndex))
+	if err != nil {
+		return waiterPage{}, err
+	}
+	var all, firsts []waiter // firsts has each run's first waiter, which is where the index scan found the run
+	for _, doc := range docs {
+		found, ok := f.parseMatchingWaiters(doc, isOtherIndex)
+		switch id := rawbson.String(doc.Lookup("_id")); {
+		case !ok:
+			c.runsWithMalformedEntry = append(c.runsWithMalformedEntry, id)
+		case runformat.IsFinished(rawbson.String(doc.Lookup("status"))):
+			c.finishedRunsInIndex = append(c.finishedRunsInIndex, id)
+		default:
+			all, firsts = append(all, found...), append(firsts, slices.MinFunc(found, compareWaiters))
+		}
+	}
+	if len(c.runsWithMalformedEntry)+len(c.finishedRunsInIndex) > 0 {
+		return waiterPage{}, errBadIndexEntry
+	}
+	p := newCompletePage(all)
+	if len(docs) == n {
+		p = p.truncatedAfter(slices.MaxFunc(firsts, compareWaiters))
+	}
+	return p, nil
+}
+
+// setInMap sets m[key] to value and returns m. It allocates the map if m is nil.
+func setInMap[K comparable, V any](m map[K]V, key K, value V) map[K]V {
+	if m == nil {
+		m = map[K]V{}
+	}
+	m[key] = value
+	return m
+}

@@ -1,0 +1,199 @@
+package limits
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+const (
+	minNudgeInterval = 20 * time.Millisecond
+	// nudgeDelayForTransaction is how long NudgeAfterWrite waits for a transaction whose end it cannot observe.
+	nudgeDelayForTransaction = 100 * time.Millisecond
+)
+
+// nudger sends nudges, which are requests for a pass, in the background, and combines those for the same limit. A lost nudge only delays
+// tickets until a Server next polls. A nudger is safe for concurrent use.
+type nudger struct {
+	sendNudge func(limit string) // makes the limit's timer due in the database, so that a Server starts a pass
+
+	mu            sync.Mutex
+	stateByLimit  map[string]*nudgeState
+	sendListeners map[chan struct{}]bool // each channel is signalled after each call of sendNudge
+	runningTasks  map[*delayedTask]bool
+}
+
+type nudgeState struct {
+	latestSend        *delayedTask // the most recent task for sending a nudge to this limit; it may have ended
+	isSendPending     bool         // latestSend has not sent its nudge yet, so a new nudge needs no task of its own
+	released          []holder     // the holders whose tickets this process has removed, and of which no pass or stored nudge knows yet
+	lastSentAt        time.Time
+	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
+}
+
+// delayedTask is a goroutine that sends a nudge after a delay.
+type delayedTask struct {
+	skipDelay context.CancelFunc // makes the task send its nudge without waiting for the delay to end
+	done      chan struct{}
+}
+
+func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
+	if n.stateByLimit[limit] == nil {
+		n.stateByLimit = setInMap(n.stateByLimit, limit, &nudgeState{})
+	}
+	return n.stateByLimit[limit]
+}
+
+// Nudge asks for a pass of the limit. It never blocks.
+func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
+
+// NudgeForChanges nudges each limit whose tickets in a run differ between before and after, and names the tickets that were released.
+func (n *nudger) NudgeForChanges(run string, version int64, before, after []runformat.IssuedTicket) {
+	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
+	for _, t := range after {
+		isChanged[t], isKept[t.ID] = true, true
+	}
+	n.mu.Lock()
+	for _, t := range before {
+		isChanged[t] = !isChanged[t]
+		if s := n.stateOfLimitLocked(t.Limit); !t.IsWaiting() && !isKept[t.ID] {
+			s.released = append(s.released, holder{Ticket: t.ID, Run: run, Key: t.Key, Version: version})
+		}
+	}
+	n.mu.Unlock()
+	isNudged := map[string]bool{}
+	for t, ok := range isChanged {
+		if ok && !isNudged[t.Limit] {
+			isNudged[t.Limit] = true
+			n.Nudge(t.Limit)
+		}
+	}
+}
+
+// takeReleased returns the holders that NudgeForChanges has noted since the last call.
+func (n *nudger) takeReleased(limit string) (released []holder) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.stateOfLimitLocked(limit)
+	released, s.released = s.released, nil
+	return released
+}
+
+// scheduleNudge returns the task that will send the nudge to the database, or nil if the nudge went straight to a passLoop of this process.
+func (n *nudger) scheduleNudge(limit string) *delayedTask {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.stateOfLimitLocked(limit)
+	if s.interceptedNudges != nil {
+		wait.TrySend(s.interceptedNudges, struct{}{})
+		return nil
+	}
+	if previous := s.latestSend; !s.isSendPending {
+		s.isSendPending = true
+		s.latestSend = n.startTaskLocked(func(delayCtx context.Context) { n.sendAfterPrevious(delayCtx, previous, limit, s) })
+	}
+	return s.latestSend
+}
+
+// NudgeAfterWrite is like Nudge, for a write that was made with ctx. A pass cannot see the write of a transaction until that commits.
+func (n *nudger) NudgeAfterWrite(ctx context.Context, limit string) {
+	if mongox.AfterCommit(ctx, func() { n.Nudge(limit) }) {
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.startTaskLocked(func(delayCtx context.Context) {
+		wait.For(delayCtx, nudgeDelayForTransaction)
+		if send := n.scheduleNudge(limit); send != nil {
+			defer context.AfterFunc(delayCtx, send.skipDelay)()
+			<-send.done
+		}
+	})
+}
+
+func (n *nudger) sendAfterPrevious(delayCtx context.Context, previous *delayedTask, limit string, s *nudgeState) {
+	if previous != nil {
+		<-previous.done
+		wait.For(delayCtx, time.Until(s.lastSentAt.Add(minNudgeInterval)))
+	}
+	n.mu.Lock()
+	s.isSendPending, s.lastSentAt = false, time.Now()
+	n.mu.Unlock()
+	n.sendNudge(limit)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for sent := range n.sendListeners {
+		wait.TrySend(sent, struct{}{})
+	}
+}
+
+func (n *nudger) startTaskLocked(f func(delayCtx context.Context)) *delayedTask {
+	delayCtx, skipDelay := context.WithCancel(context.Background())
+	t := &delayedTask{skipDelay: skipDelay, done: make(chan struct{})}
+	n.runningTasks = setInMap(n.runningTasks, t, true)
+	go func() {
+		defer close(t.done)
+		defer skipDelay()
+		f(delayCtx)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.runningTasks, t)
+	}()
+	return t
+}
+
+// Flush sends all pending nudges without their usual delay, and waits until they are sent or ctx ends. It ignores later nudges.
+func (n *nudger) Flush(ctx context.Context) error {
+	n.mu.Lock()
+	tasks := slices.Collect(maps.Keys(n.runningTasks))
+	n.mu.Unlock()
+	for _, t := range tasks {
+		t.skipDelay()
+	}
+	for _, t := range tasks {
+		select {
+		case <-t.done:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// interceptNudges delivers this process's nudges for a limit to the returned channel instead of the database, until stop is called. If a
+// nudge is still in the channel, stop sends it to the database. Otherwise waiting tickets would get no pass until a Server next polls.
+func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
+	own := make(chan struct{}, maxAdmissionsPerPass)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.stateOfLimitLocked(limit)
+	s.interceptedNudges = own
+	return own, func() {
+		n.mu.Lock()
+		if s.interceptedNudges == own {
+			s.interceptedNudges = nil
+		}
+		n.mu.Unlock()
+		if len(own) > 0 {
+			n.Nudge(limit)
+		}
+	}
+}
+
+// listenForSends signals the channel sent after each nudge that is sent to the database, until stop is called.
+func (n *nudger) listenForSends(sent chan struct{}) (stop func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.sendListeners = setInMap(n.sendListeners, sent, true)
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.sendListeners, sent)
+	}
+}

@@ -1,0 +1,165 @@
+package limits
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+)
+
+// passLoop performs one pass after another on a limit, while a Server holds the lease on that limit.
+type passLoop struct {
+	*Server
+	limitName   string
+	localNudges <-chan struct{}
+
+	recentAdmissions    admissionTimes
+	admissionGoroutines sync.WaitGroup
+	allAdmissionsDone   chan struct{} // signalled when the last admission in flight has ended
+
+	mu                sync.Mutex
+	ticketsInFlight   map[string]bool // the IDs of the tickets that background goroutines are admitting
+	firstAdmissionErr error
+}
+
+const (
+	// maxWaitForNextNudge is how long a passLoop of Server.Run keeps its lease after a pass. During that time, a nudge from the same
+	// process starts the next pass without a write to the database.
+	maxWaitForNextNudge = 20 * time.Millisecond
+	// maxWaitForAdmissions is how long the next pass waits for earlier admissions to end. Without this bound, one run that a transaction
+	// has locked would delay all other tickets of the limit.
+	maxWaitForAdmissions = 100 * time.Millisecond
+	// maxWaitToBatchNudges is how long the next pass waits for more holders to finish, so that it can refill many slots with one commit. It
+	// applies only while slots are reused quickly.
+	maxWaitToBatchNudges = 15 * time.Millisecond
+)
+
+// handleTimer runs a passLoop for the limit whose timer is due. If another process nudges the limit in the meantime, the timer stays due,
+// and the relay calls handleTimer again.
+func (s *Server) handleTimer(ctx context.Context, timer mongostore.Timer) error {
+	nudged, stop := s.limits.interceptNudges(timer.ExecutionID)
+	defer stop()
+	loop := &passLoop{
+		Server: s, limitName: timer.ExecutionID, localNudges: nudged,
+		allAdmissionsDone: make(chan struct{}, 1), ticketsInFlight: map[string]bool{},
+	}
+	err := loop.run(mongox.InLibrary(ctx))
+	loop.admissionGoroutines.Wait()
+	if errors.Is(err, mongostore.ErrNotFound) || s.reportIfDamaged(err) {
+		return nil
+	}
+	return cmp.Or(err, loop.firstAdmissionErr)
+}
+
+func (loop *passLoop) run(ctx context.Context) error {
+	for l := (*limitState)(nil); ; {
+		p, err := loop.runPass(ctx, l)
+		switch {
+		case errors.Is(err, mongostore.ErrConflict):
+		case err != nil:
+			return err
+		case !p.needsImmediateRepeat && !loop.waitForMoreWork(p):
+			return nil
+		}
+		select {
+		case <-loop.stopping:
+			loop.limits.Nudge(loop.limitName) // this Server is stopping, so ask another one to do the remaining work
+			return nil
+		default:
+		}
+		if l = nil; p.isLimitCommitted { // only a commit proves that no other process has changed the limit; otherwise nil forces a reload
+			l = p.limit
+		}
+	}
+}
+
+// runPass performs one pass of the limit l. If l is nil, it first loads the limit.
+func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionPass, err error) {
+	for len(loop.localNudges) > 0 { // discard the nudges received so far, because this pass serves them all
+		<-loop.localNudges
+	}
+	loop.mu.Lock()
+	p, err = &admissionPass{passLoop: loop, limit: l, ticketsInFlightAtStart: maps.Clone(loop.ticketsInFlight)}, loop.firstAdmissionErr
+	loop.mu.Unlock()
+	if err == nil && l == nil {
+		p.limit, err = loop.limits.loadLimit(ctx, loop.limitName)
+	}
+	if err != nil || p.limit.Declared == nil {
+		return p, err
+	}
+	p.records = recordStore{set: loop.limits, limit: p.limit, mayWrite: true}
+	cached, _ := loop.fullKeys.Load(loop.limitName)
+	p.wereFull, _ = cached.(fullKeys)
+	return p, p.run(ctx)
+}
+
+// waitForMoreWork waits briefly for a reason to perform another pass, and reports whether there is one. It first waits for the admissions
+// in flight, because a few large passes cost much less than many small ones.
+func (loop *passLoop) waitForMoreWork(last *admissionPass) bool {
+	for timeout := time.After(maxWaitForAdmissions); loop.hasAdmissionsInFlight(); {
+		select {
+		case <-loop.allAdmissionsDone:
+		case <-timeout:
+			return true
+		}
+	}
+	if last.reachedMaxAdmissions {
+		return true
+	}
+	if !loop.awaitNudges(1, loop.nudgeTimeout) {
+		return false
+	}
+	if holders := len(last.limit.Holders); loop.nudgeTimeout > 0 && loop.recentAdmissions.areSlotsReusedQuickly(holders) {
+		loop.awaitNudges(holders-1, maxWaitToBatchNudges)
+	}
+	return true
+}
+
+// awaitNudges reports whether n nudges arrive within the timeout.
+func (loop *passLoop) awaitNudges(n int, timeout time.Duration) bool {
+	for expired := time.After(timeout); n > 0; n-- {
+		select {
+		case <-loop.localNudges:
+		case <-expired:
+			return len(loop.localNudges) >= n
+		}
+	}
+	return true
+}
+
+func (loop *passLoop) hasAdmissionsInFlight() bool {
+	loop.mu.Lock()
+	defer loop.mu.Unlock()
+	return len(loop.ticketsInFlight) > 0
+}
+
+// admitInBackground calls Runs.Admit in a new goroutine. If the call fails, the loop ends, and a later pass admits the tickets.
+func (loop *passLoop) admitInBackground(ctx context.Context, run string, isRated map[string]bool, mayCommit func() bool) {
+	loop.mu.Lock()
+	defer loop.mu.Unlock()
+	for id := range isRated {
+		loop.ticketsInFlight[id] = true
+		loop.recentAdmissions.recordAdmission()
+	}
+	loop.admissionGoroutines.Go(func() {
+		needsPass, err := loop.handleRunUpdateError(ctx, run, loop.runUpdater.Admit(ctx, run, isRated, mayCommit))
+		if needsPass {
+			loop.limits.Nudge(loop.limitName)
+		}
+		loop.mu.Lock()
+		defer loop.mu.Unlock()
+		loop.firstAdmissionErr = cmp.Or(loop.firstAdmissionErr, err)
+		for id := range isRated {
+			delete(loop.ticketsInFlight, id)
+		}
+		if len(loop.ticketsInFlight) == 0 {
+			wait.TrySend(loop.allAdmissionsDone, struct{}{})
+		}
+	})
+}

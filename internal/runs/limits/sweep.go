@@ -1,0 +1,115 @@
+package limits
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+)
+
+// This file deletes the records of released holders and of expired starts. Neither ever counts again, so no deletion needs a commit.
+
+// A pass sweeps at most once per sweepInterval, and a fixed number of records, so that its cost does not depend on the size of the limit.
+const (
+	sweepInterval   = 4 * time.Second // less than defaultPollEvery, so that each poll for waiting tickets sweeps
+	holdersPerSweep = 200
+	startsPerSweep  = 10_000 // more than the keys that a limit can admit in sweepInterval, or expired records would accumulate
+)
+
+// sweepPosition says when a pass last swept, and at which records the next one continues.
+type sweepPosition struct {
+	At           time.Time `json:"at"`
+	HolderKey    string    `json:"holder_key,omitempty"`
+	HolderTicket string    `json:"holder_ticket,omitempty"`
+	StartsKey    string    `json:"starts_key,omitempty"`
+}
+
+// reconcileRecords frees the slots of recorded holders whose tickets are gone. It checks those that a nudge has named, and those at which
+// the sweep has arrived. It must be called before the runs of the document's holders are read, because it ignores nudges for those.
+func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
+	l, released := p.limit, p.limits.takeReleased(p.limit.ID)
+	if l.Stamp == 0 { // the document is new or was rebuilt, and its predecessor may have left records
+		err = p.records.updateSplit(ctx)
+	}
+	if err != nil || !l.IsSplit {
+		return err
+	}
+	if !l.mayLimitConcurrency() { // no ticket waits for their slots
+		released = nil
+	}
+	rechecks, err := p.records.list(ctx, recheckRecords.from(l.ID), 0, math.MaxInt32)
+	if err != nil {
+		return err
+	}
+	swept, err := p.sweep(ctx)
+	if err != nil {
+		return err
+	}
+	holders := slices.Concat(rechecks, swept, withoutTicketsOf(released, l.Holders))
+	runs, err := p.limits.readRunsOfHolders(ctx, holders)
+	if err != nil {
+		return err
+	}
+	var gone, endingSoon []holder
+	for _, h := range holders {
+		if r := runs[h.Run]; r.hasReleased(h) {
+			gone = append(gone, h)
+		} else if !r.needsSlot(h) {
+			endingSoon = append(endingSoon, h)
+			p.planRelease(h, r)
+		}
+	}
+	return p.limits.writeRecords(ctx, slices.Concat(holderRecords.deletes(l.ID, gone),
+		recheckRecords.deletes(l.ID, withoutTicketsOf(rechecks, endingSoon)), recheckRecords.upserts(l.ID, endingSoon)))
+}
+
+// sweep deletes some expired starts and returns the next holders to check, if a sweep is due.
+func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
+	position, now := &p.limit.Sweep, p.limits.now()
+	if now.Sub(position.At).Abs() < sweepInterval {
+		return nil, nil
+	}
+	holders, err := p.records.list(ctx, holderRecords.from(p.limit.ID, position.HolderKey, position.HolderTicket), 0, holdersPerSweep)
+	if err != nil {
+		return nil, err
+	}
+	var next holder
+	if len(holders) == holdersPerSweep {
+		next = holders[len(holders)-1]
+	}
+	position.At, position.HolderKey, position.HolderTicket, p.hasLimitChanged = now, next.Key, next.Ticket, true
+	if err := p.deleteExpiredStarts(ctx); err != nil {
+		return nil, err
+	}
+	if len(holders) == 0 && len(p.limit.Holders) <= p.limits.thresholds.holders && len(p.limit.KeyStarts) <= p.limits.thresholds.keys {
+		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
+	}
+	// A full sweep of a large limit takes hours, so also check holders for whose slots tickets wait. A map yields its keys in varying order.
+	keys := slices.Collect(maps.Keys(p.wereFull))
+	if len(keys) == 0 {
+		return holders, nil
+	}
+	awaited, err := p.records.list(ctx, holderRecords.ofKeys(p.limit.ID, keys[:min(len(keys), holdersPerSweep)]), 0, holdersPerSweep)
+	return append(holders, awaited...), err
+}
+
+func (p *admissionPass) deleteExpiredStarts(ctx context.Context) error {
+	l := p.limit
+	next, err := p.records.list(ctx, startsRecords.from(l.ID, l.Sweep.StartsKey), startsPerSweep, 1)
+	if err != nil {
+		return err
+	}
+	from, before := startsRecords.id(l.ID, l.Sweep.StartsKey), startsRecords.end(l.ID)
+	if l.Sweep.StartsKey = ""; len(next) > 0 {
+		l.Sweep.StartsKey, before = next[0].Key, startsRecords.id(l.ID, next[0].Key)
+	}
+	// Count back from the stored time of the last pass, not from now. Per may have been lengthened since the limit was loaded.
+	isExpired := bson.E{Key: "starts.latest", Value: rawbson.Op("$lt", l.PassedAt.Add(-l.LongestPer.PerKey).UnixMilli())}
+	return p.limits.writeRecords(ctx, []mongo.WriteModel{mongo.NewDeleteManyModel().SetFilter(append(idRange(from, before), isExpired))})
+}

@@ -1,0 +1,69 @@
+package runlog
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// Action is an action that has a record. It has the fields of flow.ActionInfo.
+type Action struct{ Step, Action, State string }
+
+// HasActions reports whether any action has a record.
+func (h *History) HasActions() bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return len(h.actionRecords) > 0
+}
+
+// IsKept reports whether a Keep has named the step.
+func (h *History) IsKept(step string) bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return h.keptSteps[step]
+}
+
+// Actions returns the actions of a run with the given status and state, in the order of their records.
+func (h *History) Actions(status string, run *runformat.GenerationState) (actions []Action) {
+	var isDecided map[string]bool
+	if run.IsUndoing() && !runformat.IsFinished(status) {
+		for _, step := range run.Undoing.Steps {
+			isDecided = withKey(isDecided, step, true)
+		}
+		status = run.Undoing.Status
+	}
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	bySeq := func(a, b *Checkpoint) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Name, b.Name)) }
+	for _, record := range slices.SortedFunc(slices.Values(h.actionRecords), bySeq) {
+		step, state := runformat.ParseCall(record.Name).Name, runformat.ActionOpen
+		switch outcome := h.byName[runformat.StepCall(step, run.Resumes[step])]; {
+		case outcome != nil && outcome.Kind != KindResult:
+			state = runformat.ActionFailed
+		case h.byName[runformat.UndoKind.Call(step)] != nil:
+			state = runformat.ActionUndone
+		case isDecided[step]: // the decision overrides a Keep that a former lease holder has stored too late
+			state = runformat.ActionUndoing
+		case h.keptSteps[step], outcome != nil && status == runformat.Done:
+			state = runformat.ActionKept
+		case isDecided != nil, status == runformat.Done, status == runformat.Cancelled,
+			outcome == nil && status == runformat.Failed && run.FailedIn == run.Generation && !run.WasResumed():
+			continue // a former lease holder has stored the record too late, and has made no attempt
+		}
+		actions = append(actions, Action{Step: step, Action: record.Action, State: state})
+	}
+	return actions
+}
+
+// ReadActions is like History.Actions. It transfers the history only if the run has an action.
+func (s *Store) ReadActions(ctx context.Context, id, status string, run *runformat.GenerationState) ([]Action, error) {
+	g := GenerationID{Generation: run.Generation, Run: id}
+	if records, err := s.findAll(ctx, g.filterByKind(runformat.ActionKind), document.OnlyID); err != nil || len(records) == 0 {
+		return nil, err
+	}
+	checkpoints, err := s.Read(ctx, g)
+	return NewHistory(g, checkpoints).Actions(status, run), err
+}

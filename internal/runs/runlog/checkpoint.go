@@ -1,0 +1,174 @@
+package runlog
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// The kinds of checkpoints.
+const (
+	KindResult    = "result"
+	KindError     = "error"
+	KindSignal    = "signal"
+	KindTimeout   = "timeout"
+	KindCancelled = "cancelled"
+	// Earlier releases refuse a run with one of these kinds, which keeps them from finishing it without its undos.
+	KindAction = "action"
+	KindKeep   = "keep"
+)
+
+// GenerationID identifies a generation of a run, and so a set of checkpoints. Start, ContinueAsNew and Rewind begin a generation.
+type GenerationID struct {
+	Generation bson.ObjectID
+	Run        string
+}
+
+// key returns the _id of the named checkpoint, or a bound for a range query. The server compares the fields in this order.
+func (g GenerationID) key(name any) bson.D {
+	return bson.D{{Key: "gen", Value: g.Generation}, {Key: "run", Value: g.Run}, {Key: "name", Value: name}}
+}
+
+// filter selects the generation's checkpoints. The redundant condition on _id.run lets a router query only one shard.
+func (g GenerationID) filter() bson.D {
+	names := bson.D{{Key: "$gte", Value: g.key("")}, {Key: "$lt", Value: g.key(bson.MaxKey{})}}
+	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
+}
+
+func (g GenerationID) filterByName(name any) bson.D {
+	return bson.D{{Key: "_id", Value: g.key(name)}, {Key: "_id.run", Value: g.Run}}
+}
+
+func (g GenerationID) filterByKind(kind runformat.CallKind) bson.D {
+	lower, upper := kind.Bounds()
+	names := bson.D{{Key: "$gte", Value: g.key(lower)}, {Key: "$lt", Value: g.key(upper)}}
+	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
+}
+
+// generationOf returns the generation to which a checkpoint's document belongs.
+func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
+	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
+	id, hasRun := doc.Lookup("_id", "run").StringValueOK()
+	return GenerationID{generation, id}, hasGeneration && hasRun
+}
+
+// Checkpoint is the immutable outcome of one call. docs/storage-format.md#the-checkpoint describes its document.
+type Checkpoint struct {
+	Name, Kind, Message string
+	Data                runformat.Payload
+	Signal              int64 // the number of the signal that the call consumed
+	StreamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
+	Attempts, Seq       int
+	At                  time.Time
+	SentAt              time.Time // when Signal was sent; zero if an earlier release sent or consumed it
+	Duration            time.Duration
+	Role                runformat.StepRole // empty unless the call is a step
+	Action              string             // for KindAction, the registered name
+	KeptSteps           []string           // for KindKeep, the decoded Data
+	Resolved, Recovered bool               // as in flow.Checkpoint
+	EarlierKey          string             // the idempotency key of a step that a rewind has copied from an earlier generation
+	runformat.Origin
+}
+
+// StartedChild returns the run ID of a child, if cp records its successful start.
+func (cp *Checkpoint) StartedChild() (id string, ok bool) {
+	call := runformat.ParseCall(cp.Name)
+	return call.Name, call.Kind == runformat.ChildStartKind && cp.Kind == KindResult
+}
+
+// Marshal returns the checkpoint's document.
+func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
+	start, doc := bsoncore.AppendDocumentStart(make([]byte, 0, 208+len(g.Run)+len(cp.Name)+cp.Data.Size()))
+	doc = rawbson.AppendDocument(doc, "_id", func(id []byte) []byte {
+		id = bsoncore.AppendObjectIDElement(id, "gen", g.Generation)
+		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.Run), "name", cp.Name)
+	})
+	doc = bsoncore.AppendStringElement(doc, "kind", cp.Kind)
+	doc = appendPayload(doc, cp.Data)
+	if cp.StreamAttempt != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.StreamAttempt)
+	}
+	if cp.MapName != "" {
+		doc = bsoncore.AppendInt64Element(bsoncore.AppendStringElement(doc, "map", cp.MapName), "begun", int64(cp.BegunItems))
+	}
+	for _, field := range [...][2]string{
+		{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}, {"key", cp.EarlierKey},
+	} {
+		if name, text := field[0], field[1]; text != "" {
+			doc = bsoncore.AppendStringElement(doc, name, text)
+		}
+	}
+	if cp.Resolved {
+		doc = bsoncore.AppendBooleanElement(doc, "resolved", true)
+	}
+	if cp.Recovered {
+		doc = bsoncore.AppendBooleanElement(doc, "recovered", true)
+	}
+	if cp.Signal != 0 {
+		doc = bsoncore.AppendInt64Element(doc, "signal", cp.Signal)
+	}
+	if !cp.SentAt.IsZero() {
+		doc = bsoncore.AppendDateTimeElement(doc, "sent_at", cp.SentAt.UnixMilli())
+	}
+	doc = bsoncore.AppendInt64Element(doc, "attempts", int64(cp.Attempts))
+	doc = bsoncore.AppendDateTimeElement(doc, "at", cp.At.UnixMilli())
+	doc = bsoncore.AppendInt64Element(doc, "seq", int64(cp.Seq))
+	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.Duration)), start)
+}
+
+// appendPayload appends the field "data", unless p is zero.
+func appendPayload(doc []byte, p runformat.Payload) []byte {
+	switch {
+	case p.JSON != "":
+		return bsoncore.AppendStringElement(doc, "data", p.JSON)
+	case p.Binary != nil:
+		return bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, p.Binary)
+	}
+	return doc
+}
+
+func parsePayload(data bson.RawValue) (p runformat.Payload) {
+	p.JSON, _ = data.StringValueOK()
+	_, p.Binary, _ = data.BinaryOK()
+	return p
+}
+
+// parseCheckpoint returns ErrDamaged for an unknown kind, because a guess could repeat or skip an effect.
+func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
+	text := func(path ...string) string { s, _ := doc.Lookup(path...).StringValueOK(); return s }
+	number := func(field string) int64 { n, _ := rawbson.WholeNumber(doc.Lookup(field)); return n }
+	cp := &Checkpoint{
+		Name: text("_id", "name"), Kind: text("kind"), Message: text("error"), Data: parsePayload(doc.Lookup("data")),
+		Signal: number("signal"), Attempts: int(number("attempts")), Seq: int(number("seq")), Duration: time.Duration(number("duration")),
+	}
+	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
+	at, _ := doc.Lookup("at").TimeOK()
+	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
+	sentAt, _ := doc.Lookup("sent_at").TimeOK()
+	cp.SentAt, cp.EarlierKey = sentAt.UTC(), text("key")
+	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
+	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()
+	var reason string
+	switch cp.Kind {
+	case KindResult, KindError, KindSignal, KindTimeout, KindCancelled:
+		return cp, nil
+	case KindAction:
+		cp.Action = text("action")
+		return cp, nil
+	case KindKeep:
+		if json.Unmarshal([]byte(cp.Data.JSON), &cp.KeptSteps) == nil {
+			return cp, nil
+		}
+		reason = "has no list of steps"
+	default:
+		reason = fmt.Sprintf("has the unknown kind %q", cp.Kind)
+	}
+	return nil, &mongostore.DamagedError{ExecutionID: g.Run, Field: "checkpoint " + cp.Name, Reason: reason}
+}

@@ -1,0 +1,169 @@
+package runlog
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/batch"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/hook"
+)
+
+// Store reads and writes the checkpoints of a queue. Concurrent calls share commands.
+type Store struct {
+	Coll         *mongox.DurableCollection
+	runs         *mongostore.Store
+	support      hook.FlowSupport[mongostore.Store, mongostore.Config]
+	usesMajority bool
+	inserts      *batch.Group[bson.Raw, bool]
+	series       *batch.Group[[]bson.Raw, struct{}]
+	reads        *batch.Group[GenerationID, []bson.Raw]
+	storedCount  atomic.Int64
+	isReadOnly   atomic.Bool // the server has denied a reader of a stream an update
+}
+
+// NewStore returns the store for the queue that has the given runs.
+func NewStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store, mongostore.Config]) *Store {
+	s := &Store{Coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
+	cfg := batch.Config{WithTimeout: support.WithOpTimeout, PrefersLargeBatches: true}
+	s.series = batch.New(batch.OrderedInserts{Coll: s.Coll}, cfg)
+	cfg.IsSharded = func() bool { return s.Coll.KnownRouting().IsSharded() }
+	s.inserts = batch.New(batch.Inserts{Coll: s.Coll, MayRepeat: true}, cfg)
+	cfg.ReadOnly = true
+	s.reads = batch.New(checkpointReader{s}, cfg)
+	return s
+}
+
+// MaxBatchedCheckpointBytes keeps a large insert from delaying a batch.
+const MaxBatchedCheckpointBytes = 64 << 10
+
+// insertRetryPeriod is long enough for a failover to finish.
+const insertRetryPeriod = 30 * time.Second
+
+func insertRetryDelay(try int) time.Duration {
+	return time.Duration(min(try, 10)) * 50 * time.Millisecond
+}
+
+// Insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
+// stored checkpoint otherwise.
+func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Checkpoint, error) {
+	doc := cp.Marshal(g)
+	stored, err := s.insertDocument(ctx, g, cp.Name, doc)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.Name, g.Run, err)
+	case bytes.Equal(stored, doc):
+		return cp, nil
+	}
+	return parseCheckpoint(g, stored)
+}
+
+// insertDocument inserts a checkpoint or a chunk, and returns the document that has its name. It retries for insertRetryPeriod,
+// unless the server rejects the write. The period restarts if doc was not sent while other inserts succeeded, because doc was
+// then only queued behind them. It also restarts while the server sheds load, to which a repeated step would only add.
+func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
+	began, mayBatch := time.Now(), len(doc) <= MaxBatchedCheckpointBytes
+	var backoff mongox.Backoff
+	for try := 0; ; try++ {
+		storedBefore := s.storedCount.Load()
+		stored, err := s.tryInsert(ctx, g, name, doc, mayBatch)
+		if err == nil {
+			s.storedCount.Add(1)
+			return stored, nil
+		}
+		if mongox.IsNotSent(err) && s.storedCount.Load() != storedBefore || mongox.IsOverloaded(err) {
+			began = time.Now()
+		}
+		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err) || mongox.IsOverloaded(err)
+		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
+		isRejected := !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err)
+		if isRejected || time.Since(began) > insertRetryPeriod || !backoff.Wait(ctx, err, insertRetryDelay(try)) {
+			return nil, err
+		}
+	}
+}
+
+// tryInsert returns the document that is stored under the name. After a duplicate key, it reads that document with
+// an update that changes nothing, which waits until the document is durable.
+func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
+	opCtx, cancel := s.support.WithOpTimeout(ctx)
+	defer cancel()
+	send := batch.Inserts{Coll: s.Coll}.SendOne
+	if mayBatch {
+		send = s.inserts.Do
+	}
+	if inserted, err := send(opCtx, doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
+		return doc, err
+	}
+	return s.Coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
+}
+
+// ErrResultReplaced means that another process has stored the checkpoint of a step whose result was queued here.
+var ErrResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
+
+// InsertInOrder stores a series of checkpoints durably, each only after those before it. It stops with ErrResultReplaced at a
+// name that another process has taken.
+func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
+	if s.tryInsertInOrder(ctx, g, series) == nil {
+		s.storedCount.Add(1)
+		return nil
+	}
+	// Any prefix may be stored, or may still arrive. insert recognizes those checkpoints, and retries the others.
+	for _, cp := range series {
+		if stored, err := s.Insert(ctx, g, cp); err != nil {
+			return err
+		} else if stored != cp {
+			return fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.Name, g.Run, ErrResultReplaced)
+		}
+	}
+	return nil
+}
+
+// tryInsertInOrder sends one command. Behind a router, runs do not share it: the router would visit their shards one after the
+// other, and continue after a write concern error. The checkpoints of one run are on one shard, which gets them in one command.
+func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
+	docs, size := make([]bson.Raw, len(series)), 0
+	for i, cp := range series {
+		docs[i] = cp.Marshal(g)
+		size += len(docs[i])
+	}
+	ctx, cancel := s.support.WithOpTimeout(ctx)
+	defer cancel()
+	if size > MaxBatchedCheckpointBytes || s.Coll.KnownRouting().IsSharded() {
+		return s.Coll.InsertOrdered(ctx, docs)
+	}
+	_, err := s.series.Do(ctx, docs)
+	return err
+}
+
+// documentSet is the checkpoints of a GenerationID, or the chunks of a logID.
+type documentSet interface {
+	owner() GenerationID
+	filter() bson.D
+}
+
+func (g GenerationID) owner() GenerationID { return g }
+
+func (s *Store) deleteMatching(ctx context.Context, filters ...bson.D) error {
+	deletes := make([]mongo.WriteModel, len(filters))
+	for i, filter := range filters {
+		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)
+	}
+	ctx, cancel := s.support.WithOpTimeout(ctx)
+	defer cancel()
+	if _, err := s.Coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false)); err != nil {
+		return fmt.Errorf("flow: delete checkpoints: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,204 @@
+package runlog
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// OrphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
+// share a queue's store also share its cleaner.
+type OrphanCleaner struct {
+	checkpoints *Store
+	scheduleIDs func(context.Context, []string) ([]string, error)
+
+	mu           sync.Mutex
+	oldestFailed time.Time // start of the oldest generation whose deletion has failed; zero if there is none
+}
+
+// InstallOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes, and keep the schedules.
+func InstallOrphanCleaner(s *Store, scheduleIDs func(context.Context, []string) ([]string, error)) *OrphanCleaner {
+	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s, scheduleIDs: scheduleIDs}).(*OrphanCleaner)
+}
+
+// SelectKept implements hook.PurgeHook. Without its finished run, a stopped schedule would start again with the next engine.
+func (c *OrphanCleaner) SelectKept(ctx context.Context, ids []string) ([]string, error) {
+	return c.scheduleIDs(ctx, ids)
+}
+
+// BeforePurge implements hook.PurgeHook.
+func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error) {
+	stored, err := c.readGenerations(ctx, ids)
+	if err != nil {
+		return nil, err
+	}
+	var sets []documentSet
+	for id, run := range stored {
+		sets = append(sets, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
+	}
+	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
+}
+
+// documentSets returns the kept generations and the log of a run. It leaves out those whose ObjectID is zero.
+func documentSets(id string, run *runformat.State) (sets []documentSet) {
+	for _, generation := range run.KeptGenerations() {
+		if !generation.IsZero() {
+			sets = append(sets, GenerationID{generation, id})
+		}
+	}
+	if run.Stream.Exists() {
+		sets = append(sets, logID{run.Stream.Origin, id})
+	}
+	return sets
+}
+
+// orphanSets returns the documents of run.Orphans. An orphan may also name a log that Erase has dropped, but the current log stays.
+func orphanSets(id string, run *runformat.State) (sets []documentSet) {
+	for _, orphan := range run.Orphans {
+		if sets = append(sets, GenerationID{orphan, id}); orphan != run.Stream.Origin {
+			sets = append(sets, logID{orphan, id})
+		}
+	}
+	return sets
+}
+
+// readGenerations returns the runs that exist, with only the members that name generations. To avoid transferring snapshots, the server
+// searches their text. The run's own "generation" must therefore precede its labels and its parent link.
+func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]*runformat.State, error) {
+	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
+	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField, orphansField)
+	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
+	if err != nil {
+		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
+	}
+	runs := make(map[string]*runformat.State, len(docs))
+	for _, doc := range docs {
+		run := new(runformat.State)
+		run.Generation, run.Stream.Origin = objectIDIn(doc, "member"), originOf(doc)
+		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan handles damage
+		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(orphansField.Key))), &run.Orphans)
+		runs[rawbson.String(doc.Lookup("_id"))] = run
+	}
+	return runs, nil
+}
+
+// deleteIfOrphaned deletes each of the sets that no run has, and returns the others. A run that cannot be read keeps its sets.
+func (c *OrphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
+	if len(sets) == 0 {
+		return nil, nil
+	}
+	orphans, kept, err := c.selectOrphans(ctx, sets)
+	if err != nil {
+		c.noteFailure(sets)
+		return nil, err
+	}
+	return kept, c.Delete(ctx, orphans...)
+}
+
+func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (orphans, kept []documentSet, err error) {
+	ids := make([]string, len(sets))
+	for i, set := range sets {
+		ids[i] = set.owner().Run
+	}
+	stored, err := c.readGenerations(ctx, ids)
+	if err != nil {
+		return nil, nil, err
+	}
+	isOrphan, errs := make([]bool, len(sets)), make([]error, len(sets))
+	wait.RunConcurrently(len(sets), func(i int) {
+		switch run, exists := stored[ids[i]]; {
+		case !exists:
+			isOrphan[i] = true
+		case !slices.Contains(documentSets(ids[i], run), sets[i]):
+			isOrphan[i], errs[i] = c.confirmOrphan(ctx, sets[i])
+		}
+	})
+	for i, set := range sets {
+		if isOrphan[i] {
+			orphans = append(orphans, set)
+		} else {
+			kept = append(kept, set)
+		}
+	}
+	return orphans, kept, cmp.Or(errs...)
+}
+
+// confirmOrphan loads the set's run, because the text search of readGenerations can be wrong about a damaged snapshot.
+func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
+	var r storedRun
+	switch err := c.checkpoints.runs.Load(ctx, set.owner().Run, &r); {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return true, nil
+	case errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrInvalid):
+		return false, nil
+	case err != nil:
+		return false, err
+	}
+	own := documentSets(r.ID, &r.State)
+	return !r.Generation.IsZero() && r.Generation != set.owner().Generation && !slices.Contains(own, set), nil
+}
+
+// maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
+const maxGenerationsPerDelete = 100
+
+// Delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
+func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) error {
+	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
+		filters := make([]bson.D, len(sets))
+		for i, set := range sets {
+			filters[i] = set.filter()
+		}
+		if err := c.checkpoints.deleteMatching(ctx, filters...); err != nil {
+			c.noteFailure(orphans)
+			return err
+		}
+	}
+	return nil
+}
+
+// DeleteOrphans removes the documents of the generations that the run has dropped.
+func (c *OrphanCleaner) DeleteOrphans(ctx context.Context, id string, run *runformat.State) error {
+	return c.Delete(ctx, orphanSets(id, run)...)
+}
+
+// DeleteRun removes the checkpoints, the log and the orphans of a run that has been deleted, or that Erase has given an empty generation.
+//
+// The run must be deleted first, and an activation checks its run again after reading the checkpoints. Otherwise a stalled engine could
+// find the run without its checkpoints, and repeat its steps.
+func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
+	return c.Delete(ctx, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
+}
+
+func (c *OrphanCleaner) noteFailure(sets []documentSet) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, set := range sets {
+		if began := set.owner().Generation.Timestamp(); c.oldestFailed.IsZero() || began.Before(c.oldestFailed) {
+			c.oldestFailed = began
+		}
+	}
+}
+
+// lowerMark returns the scan's low-water mark, lowered to cover the generations whose deletion has failed since the last call.
+func (c *OrphanCleaner) lowerMark(mark time.Time) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.oldestFailed.IsZero() && c.oldestFailed.Before(mark) {
+		mark = c.oldestFailed
+	}
+	c.oldestFailed = time.Time{}
+	return mark
+}

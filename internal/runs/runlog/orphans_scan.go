@@ -1,0 +1,156 @@
+package runlog
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+const (
+	// fullScanInterval is how long an orphan can stay below scanProgress.mark, for example after a crash in Delete.
+	fullScanInterval = 7 * 24 * time.Hour
+	// maxScanClockSkew is how far the clock of the engine that recorded a full scan may be ahead.
+	maxScanClockSkew       = time.Hour
+	generationScanPageSize = 1000
+)
+
+// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a
+// document, so that a restart does not repeat a scan. It only selects what to scan, never what to delete.
+// Without the mark, every engine would reread all old runs every hour.
+type scanProgress struct {
+	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
+	fullAt time.Time // when the latest scan from the oldest generation began
+}
+
+func (p scanProgress) isValid(now time.Time) bool {
+	return p.mark.Unix() >= 0 && !p.mark.After(now) && !p.fullAt.After(now.Add(maxScanClockSkew))
+}
+
+// OrphanScanner finds the orphans that a crash has left. Each engine has its own, and does not use it concurrently.
+type OrphanScanner struct {
+	Cleaner   *OrphanCleaner
+	TrimsLogs bool // a scan also deletes the expired chunks of the logs that it keeps
+	progress  scanProgress
+}
+
+// NeedsFullScan reports whether the next scan would begin at the oldest generation.
+func (s *OrphanScanner) NeedsFullScan(now time.Time) bool {
+	return now.Sub(s.progress.fullAt) >= fullScanInterval
+}
+
+// Scan deletes the orphans among the generations that began between the mark and cutoff, and once a week also
+// those behind the mark.
+func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
+	next, isFull := s.progress, s.NeedsFullScan(now)
+	if cutoff.After(next.mark) { // never lower the mark: an engine with a shorter retention relies on this full scan
+		next.mark = cutoff
+	}
+	s.progress.mark = s.Cleaner.lowerMark(s.progress.mark)
+	from := s.progress.mark
+	if isFull {
+		from, next.fullAt = time.Unix(0, 0), now
+	}
+	foundAny, err := s.scanGenerations(ctx, from, next.mark, cutoff)
+	if err != nil {
+		return err
+	}
+	s.progress = next
+	if !foundAny { // repeating an empty scan costs less than recording it
+		return nil
+	}
+	return s.writeScanProgress(ctx, next, isFull)
+}
+
+// scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
+// the period had any checkpoints. It trims the other logs to cutoff.
+func (s *OrphanScanner) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
+	for after := lowestGenerationAt(from); ; foundAny = true {
+		page, more, err := s.Cleaner.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
+		if err != nil || len(page) == 0 {
+			return foundAny, err
+		}
+		kept, err := s.Cleaner.deleteIfOrphaned(ctx, page)
+		if err == nil && s.TrimsLogs {
+			err = s.trimLogs(ctx, kept, cutoff)
+		}
+		if err != nil || !more {
+			return true, err
+		}
+		after = page[len(page)-1].owner()
+	}
+}
+
+func (s *OrphanScanner) trimLogs(ctx context.Context, sets []documentSet, cutoff time.Time) (err error) {
+	for _, set := range sets {
+		for log, more := set.(logID); more; {
+			if more, err = s.Cleaner.checkpoints.trimLog(ctx, log, cutoff); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// lowestGenerationAt returns a bound below all generations that began in the second of t.
+func lowestGenerationAt(t time.Time) GenerationID {
+	g := GenerationID{Generation: bson.NewObjectIDFromTimestamp(t)}
+	clear(g.Generation[4:]) // keep only the time
+	return g
+}
+
+// generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in
+// ascending order. A log is followed by the generation that created it, because its chunks may fill the page.
+func (s *Store) generationsBetween(ctx context.Context, after, before GenerationID) (found []documentSet, more bool, err error) {
+	ctx, cancel := s.support.WithOpTimeout(ctx)
+	defer cancel()
+	filter := rawbson.Op("_id", bson.D{{Key: "$gt", Value: after.key(bson.MaxKey{})}, {Key: "$lt", Value: before.key("")}})
+	opts := options.Find().SetProjection(document.OnlyID).SetSort(document.OnlyID).SetLimit(generationScanPageSize).
+		SetBatchSize(rawbson.MaxBatchSize)
+	docs, err := rawbson.FindAll(ctx, s.Coll.Collection, filter, opts)
+	if err != nil {
+		return nil, false, fmt.Errorf("flow: list old checkpoints: %w", err)
+	}
+	for _, doc := range docs {
+		g, ok := generationOf(doc)
+		if !ok || len(found) > 0 && found[len(found)-1] == g {
+			continue
+		}
+		if _, isChunk := chunkPosition(doc); isChunk {
+			found = append(found, logID(g))
+		}
+		found = append(found, g)
+	}
+	return found, len(docs) == generationScanPageSize, nil
+}
+
+// LoadProgress continues from the document that the engines share. One that is nil, damaged or from the future causes a full scan.
+func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
+	mark, hasMark := doc.Lookup("before").TimeOK()
+	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
+	if s.progress = (scanProgress{mark, fullAt}); !hasMark || !hasFullAt || !s.progress.isValid(now) {
+		s.progress = scanProgress{}
+	}
+}
+
+// writeScanProgress stores p. Only a full scan may lower the stored times, and thus repair an invalid document.
+func (s *OrphanScanner) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
+	ctx, cancel := s.Cleaner.checkpoints.support.WithOpTimeout(ctx)
+	defer cancel()
+	operator := "$max"
+	if isFull {
+		operator = "$set"
+	}
+	update := rawbson.Op(operator, bson.D{{Key: "before", Value: p.mark}, {Key: "full_at", Value: p.fullAt}})
+	filter := document.ByID(runformat.CheckpointScanID)
+	if _, err := s.Cleaner.checkpoints.support.Counters().UpdateOne(ctx, filter, update, options.UpdateOne().SetUpsert(true)); err != nil {
+		return fmt.Errorf("flow: record the progress of the checkpoint scan: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,91 @@
+package runlog
+
+import (
+	"errors"
+	"time"
+
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// Emitter is one call of a step's function, which readers see as an attempt.
+type Emitter struct {
+	writer        *Writer
+	step          string
+	isTransaction bool
+	failed        int64 // the attempt whose error was stored before Resume; 0 if it has no items
+
+	// Writer.mu guards these fields.
+	attempt     int64 // the position of the first item; 0 until that is stored
+	lastEntry   int   // the number of the emitter's last entry, counted over the activation; 0 if it has none
+	hasReturned bool
+}
+
+// BeginAttempt returns the emitter for one call of a step's function. It discards the items of the step's earlier attempt, if that
+// may have any, because this one may emit nothing. failed is the StreamAttempt of the error that Resume retries, or 0.
+func (w *Writer) BeginAttempt(step string, isTransaction bool, failed int64) *Emitter {
+	em := &Emitter{writer: w, step: step, isTransaction: isTransaction, failed: failed}
+	if !w.exists.Load() {
+		return em
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.beganClean || failed != 0 || w.state.Unresolved[step] != 0 {
+		w.addEntryLocked(logEntry{emitter: em})
+	}
+	return em
+}
+
+// ErrStepReturned rejects an item that is emitted after the step's function has returned.
+var ErrStepReturned = errors.New("the step has returned")
+
+// Emit adds an item to the buffer, and first waits if that is full.
+func (em *Emitter) Emit(data runformat.Payload) error {
+	w := em.writer
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for w.bufferedBytes >= maxBufferedBytes && !em.hasReturned && !em.mayBlockLog() {
+		oldest := w.writtenCount + 1
+		w.mu.Unlock()
+		_ = w.flushEntries(oldest) // an error empties the buffer
+		w.mu.Lock()
+	}
+	if em.hasReturned {
+		return ErrStepReturned
+	}
+	w.addEntryLocked(logEntry{em, data})
+	return w.err
+}
+
+func (em *Emitter) mayBlockLog() bool { return em.isTransaction && !em.writer.exists.Load() }
+
+// ErrLogBlocked means that the emitter's transaction may be blocking the commit that creates the log.
+var ErrLogBlocked = errors.New("the transaction delays its own items")
+
+// End waits until the emitter's items are stored, and returns their Item.Attempt, or 0 if there are none.
+func (em *Emitter) End() (attempt int64, err error) {
+	w := em.writer
+	w.mu.Lock()
+	em.hasReturned = true
+	lastEntry := em.lastEntry
+	w.mu.Unlock()
+	if lastEntry == 0 {
+		return 0, nil
+	}
+	if em.mayBlockLog() {
+		written := make(chan struct{})
+		go func() { _ = w.flushEntries(lastEntry); close(written) }()
+		select {
+		case <-written: // the call below returns the error
+		case <-time.After(w.streams.Store.support.Config().OpTimeout / 2):
+			if em.mayBlockLog() {
+				return 0, ErrLogBlocked
+			}
+		}
+	}
+	if err = w.flushEntries(lastEntry); err != nil {
+		return 0, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return em.attempt, nil
+}

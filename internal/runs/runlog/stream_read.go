@@ -1,0 +1,268 @@
+package runlog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
+type logReader struct {
+	*Streams
+	id    string
+	yield func(Item) bool
+	after int64 // as passed to Stream, until the reader is positioned; then the last position that must not be yielded
+
+	log          logID // its generation is zero until the run has a log
+	minReruns    int64 // the chunks of earlier runs are skipped
+	mayBeginLate bool  // the caller accepts that the first items have expired
+	isPositioned bool
+	isRechecking bool  // the log has once been found to end before the caller's position
+	end          int64 // the last position of the chunks that were read
+
+	mustLoad     bool  // the run may have changed in a way that matters
+	mustRead     bool  // the log may have chunks that a shared poll should not fetch
+	isFinished   bool  // as of the last load
+	finalEnd     int64 // the Stream.End of the finished run
+	limit        int64 // the run's Stream.MaxPosition
+	isSettled    bool  // the last two loads have found the run finished, at the same version
+	version      int64
+	missingSince time.Time // since when the log has ended before finalEnd
+	loadedAt     time.Time
+	activeAt     time.Time // when the reader began or last got a chunk
+	isBusy       bool      // the last poll returned a chunk
+}
+
+var errStreamEnded = errors.New("the stream has ended, or its consumer has stopped")
+
+// ErrItemsExpired is flow.ErrItemsExpired.
+var ErrItemsExpired = errors.New("flow: items of the stream have expired")
+
+// Follow implements flow.Engine.Stream. It returns nil once the stream has ended or yield has returned false.
+func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func(Item) bool) error {
+	r := &logReader{Streams: s, id: id, yield: yield, after: after, mayBeginLate: after <= 0, mustLoad: true, activeAt: time.Now()}
+	sub, unsubscribe := r.subscribe(r.id)
+	defer unsubscribe()
+	ctx = mongox.MarkRetried(ctx)
+	var backoff mongox.Backoff
+	for failures, lastProblem := 0, ""; ; {
+		var err error
+		switch {
+		case ctx.Err() != nil:
+			return wait.WithLastProblem(ctx.Err(), lastProblem)
+		case r.mustLoad:
+			err = r.load(ctx)
+		case r.mustRead:
+			err = r.read(ctx)
+		default:
+			err = r.await(ctx, sub)
+		}
+		switch {
+		case err == nil:
+			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
+		case errors.Is(err, errStreamEnded):
+			return nil
+		case errors.Is(err, ErrItemsExpired), IsFinalReadError(err):
+			return err
+		case ctx.Err() == nil:
+			failures, lastProblem = failures+1, err.Error()
+			if r.mustLoad || r.mustRead { // the shared poll has its own backoff
+				backoff.Wait(ctx, err, min(time.Duration(failures)*2*streamInterval, maxStreamPoll))
+			}
+		}
+	}
+}
+
+// load reads the run, and positions the reader once the run has a log.
+func (r *logReader) load(ctx context.Context) error {
+	var stored storedRun
+	if err := r.Store.runs.Load(ctx, r.id, &stored); err != nil {
+		return err
+	}
+	if r.isPositioned && stored.Stream.Origin != r.log.Generation {
+		return fmt.Errorf("%w: run %q was deleted, and its ID is used again", mongostore.ErrNotFound, r.id)
+	}
+	if !r.isPositioned && r.after > stored.Stream.End {
+		if exists, err := r.checkPositionExists(ctx, &stored); !exists {
+			return err
+		}
+	}
+	if !r.isPositioned && stored.Stream.Exists() {
+		if err := r.seek(ctx, &stored); err != nil {
+			return err
+		}
+	}
+	r.isFinished, r.finalEnd, r.limit = runformat.IsFinished(stored.Status), stored.Stream.End, stored.Stream.MaxPosition(stored.Status)
+	r.isSettled, r.version = r.isFinished && stored.Version == r.version, stored.Version
+	r.mustLoad, r.mustRead, r.loadedAt = false, r.isPositioned, time.Now()
+	if r.isFinished && !r.isPositioned {
+		return errStreamEnded
+	}
+	return nil
+}
+
+// checkPositionExists returns ErrItemsExpired if the log ends before the caller's position, which then stems from a deleted log. Reads can
+// be stale during a failover, so the first miss only waits for a current primary, and leaves the run to be loaded again.
+func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) (bool, error) {
+	_, last, err := r.Store.findChunk(ctx, logID{stored.Stream.Origin, r.id}, math.MaxInt64)
+	if err != nil || last >= r.after {
+		return err == nil, err
+	}
+	if r.isRechecking {
+		return false, fmt.Errorf("%w: position %d is not from the current stream of run %q", ErrItemsExpired, r.after, r.id)
+	}
+	_, err = r.Store.HasEnded(ctx, GenerationID{stored.Generation, r.id}, true)
+	r.isRechecking = err == nil
+	return false, err
+}
+
+// seek finds the chunk that has the first item to yield.
+func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
+	log, after, start := logID{stored.Stream.Origin, stored.ID}, r.after, stored.Stream.Start
+	switch isNewLog := !r.loadedAt.IsZero(); {
+	case after <= 0 && isNewLog: // all its items are later than the call
+		after = 0
+	case after < 0:
+		_, last, err := r.Store.findChunk(ctx, log, math.MaxInt64)
+		if err != nil {
+			return err
+		}
+		after, r.minReruns = max(last+after, start), stored.Stream.Reruns
+	case after == 0:
+		after, r.minReruns = start, stored.Stream.Reruns
+	}
+	var end int64
+	if after > 0 {
+		first, last, err := r.Store.findChunk(ctx, log, after)
+		if err != nil {
+			return err
+		}
+		if end = last; last > after {
+			end = first - 1
+		}
+	}
+	r.log, r.after, r.end, r.isPositioned = log, after, end, true
+	return nil
+}
+
+// read reads a page with a command of its own.
+func (r *logReader) read(ctx context.Context) error {
+	chunks, more, err := r.Store.readChunks(ctx, r.log, r.end, nil)
+	if err == nil {
+		err = r.Store.awaitDurable(ctx, chunks[max(len(chunks)-1, 0):]...)
+	}
+	if err != nil {
+		return err
+	}
+	r.mustRead = false
+	if err := r.deliver(ctx, chunks); err != nil {
+		return err
+	}
+	switch {
+	case r.end >= r.limit:
+		return errStreamEnded
+	case more:
+		r.mustRead = true
+	case r.isFinished && r.end > r.finalEnd && (!r.isSettled || len(chunks) > 0): // the run was terminated, or has been resumed since
+		r.mustLoad = true
+	case r.isFinished && r.end >= r.finalEnd:
+		return errStreamEnded
+	case r.isFinished: // the run is being deleted, or a new primary has yet to show its last chunks
+		if r.mustLoad, r.missingSince = true, cmp.Or(r.missingSince, time.Now()); time.Since(r.missingSince) > insertRetryPeriod {
+			return &mongostore.DamagedError{ExecutionID: r.id, Field: "stream", Reason: "lacks its last items"}
+		}
+		return fmt.Errorf("flow: the last items of run %q are missing", r.id)
+	}
+	return nil
+}
+
+// deliver yields the new items of chunks that are durable and in order.
+func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
+	began := time.Now()
+	for _, c := range chunks {
+		if c.first <= r.end || c.first > r.limit {
+			continue
+		}
+		if c.first-1 > max(r.end, r.after) && !r.mayBeginLate {
+			return r.explainGap(ctx, c.first)
+		}
+		for _, item := range c.items {
+			if item.Position <= r.after || c.reruns < r.minReruns {
+				continue
+			}
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			if !r.yield(item) {
+				return errStreamEnded
+			}
+		}
+		r.end, r.mayBeginLate, r.activeAt = c.last(), false, time.Now()
+	}
+	r.mustRead = r.mustRead || time.Since(began) > maxStreamPoll // a backlog would fill the reply that other readers share
+	return nil
+}
+
+func (r *logReader) explainGap(ctx context.Context, oldest int64) error {
+	if err := r.load(ctx); err != nil { // a deletion of the run also removes the oldest chunks first
+		return err
+	}
+	return fmt.Errorf("%w: those of run %q from position %d to %d", ErrItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)
+}
+
+// await waits for a chunk that this engine writes, for the end of the run in this engine, or for the next shared poll.
+func (r *logReader) await(ctx context.Context, sub subscriber) error {
+	request := &pollRequest{log: logID{r.log.Generation, r.id}, after: r.end}
+	request.wantsRun = !r.isBusy || time.Since(r.loadedAt) > maxStreamPoll
+	answered, withdraw := r.enqueue(request, time.Since(r.activeAt))
+	defer withdraw()
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-sub.finished:
+		r.mustLoad = true
+		return nil
+	case c := <-sub.written:
+		if r.mustLoad = c.log != r.log; r.mustLoad {
+			return nil
+		}
+		if r.mustRead = c.first > r.end+1; r.mustRead {
+			return nil
+		}
+		return r.deliver(ctx, []*chunk{c})
+	case <-answered:
+		return r.applyAnswer(ctx, request)
+	}
+}
+
+func (r *logReader) applyAnswer(ctx context.Context, request *pollRequest) error {
+	if mongox.IsOverloaded(request.err) { // separate reads would multiply the load
+		return request.err
+	}
+	if request.err != nil || request.isIncomplete { // the cause may be another run's backlog, damage or shard, so read alone
+		r.mustLoad = true
+		return nil
+	}
+	if request.wantsRun {
+		r.mustLoad = !request.run.exists || request.run.isFinished || request.run.origin != r.log.Generation
+		r.loadedAt = time.Now()
+	}
+	r.isBusy = len(request.chunks) > 0
+	return r.deliver(ctx, request.chunks)
+}
+
+// runSummary is the part of a run that a poll reads.
+type runSummary struct {
+	exists, isFinished bool
+	origin             bson.ObjectID
+}

@@ -1,0 +1,202 @@
+package runlog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// A log fences its own writers. Each inserts only at the end that it knows, and learns of a later end only while it holds the
+// lease. So once a new holder has stored a chunk, every insert of a former holder finds its position taken.
+
+// NewWriter continues from the state in the run's snapshot. began is when the activation began. It sends no command.
+func (s *Streams) NewWriter(host Host, id GenerationID, stored runformat.Stream, began time.Time, beganClean bool) *Writer {
+	w := &Writer{streams: s, host: host, id: id, beganClean: beganClean, state: stored, activeAt: began}
+	if w.state.Unresolved = nil; stored.Generation == id.Generation {
+		w.state.Unresolved = maps.Clone(stored.Unresolved)
+	}
+	w.exists.Store(stored.Exists())
+	return w
+}
+
+// LogExists reports whether the run has a log.
+func (w *Writer) LogExists() bool { return w.exists.Load() }
+
+// ApplyTo writes the log's state into a run's Stream, for the commit that ends the activation.
+func (w *Writer) ApplyTo(stream *runformat.Stream) {
+	if !w.exists.Load() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	*stream = w.state
+	if stream.Unresolved, stream.Generation = maps.Clone(w.state.Unresolved), w.id.Generation; len(w.state.Unresolved) == 0 {
+		stream.Generation = bson.NilObjectID
+	}
+}
+
+func (w *Writer) logID() logID { return logID{w.state.Origin, w.id.Run} }
+
+// writeEntries appends the entries as one chunk. Like the functions that it calls, it needs Writer.sending.
+func (w *Writer) writeEntries(entries []logEntry) error {
+	ctx, cancel := w.host.WriteContext()
+	defer cancel()
+	for {
+		if err := w.prepareWriteWithRetries(ctx); err != nil {
+			return err
+		}
+		c, attempts := w.newChunk(entries)
+		if len(c.items) == 0 {
+			return nil
+		}
+		var err error
+		if w.isCurrent, err = w.streams.Store.insertChunk(ctx, c); err != nil {
+			return err
+		}
+		if w.isCurrent {
+			w.noteChunk(c, attempts)
+			w.streams.publish(c)
+			w.trimLogIfDue(ctx)
+			return nil
+		}
+	}
+}
+
+const defaultMaxWritePause = 30 * time.Second / 4 // of the default LeaseFor
+
+// prepareWriteWithRetries outlasts an outage as an insert does, because a failure repeats the step.
+func (w *Writer) prepareWriteWithRetries(ctx context.Context) error {
+	var backoff mongox.Backoff
+	for try, began := 0, time.Now(); ; try++ {
+		err := w.prepareWrite(ctx)
+		if mongox.IsOverloaded(err) {
+			began = time.Now()
+		}
+		isFinal := IsFinalReadError(err) || errors.Is(err, ErrRunEnded) || errors.Is(err, mongostore.ErrLeaseLost) || w.host.HasEnded()
+		if err == nil || isFinal || time.Since(began) > insertRetryPeriod || !backoff.Wait(ctx, err, insertRetryDelay(try)) {
+			return err
+		}
+		w.activeAt = time.Time{} // so that the next try checks the lease
+	}
+}
+
+// prepareWrite creates the log or finds its end. It also checks the lease after a pause in which that may have expired, because
+// a new holder that emits nothing does not fence the log.
+func (w *Writer) prepareWrite(ctx context.Context) (err error) {
+	mayBeStale := time.Since(w.activeAt) > cmp.Or(w.streams.MaxWritePause, defaultMaxWritePause) || w.host.HasEnded()
+	w.activeAt = time.Now()
+	if !w.exists.Load() {
+		return w.createLog(ctx)
+	}
+	knownEnd := w.state.End
+	if !w.isCurrent {
+		err = w.readLogEnd(ctx)
+	}
+	if err == nil && (mayBeStale || w.state.End != knownEnd) {
+		err = w.host.CheckLease(ctx)
+	}
+	return err
+}
+
+// createLog commits the log's origin. Doing so before the first chunk means that no crash can leave a log that its run does not name.
+func (w *Writer) createLog(ctx context.Context) error {
+	if err := w.host.CommitOrigin(ctx); err != nil {
+		return err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.state.Origin, w.isCurrent = w.id.Generation, true
+	w.exists.Store(true)
+	return nil
+}
+
+// readLogEnd reads the chunks that the snapshot does not cover, which a crashed or former holder of the lease has written.
+func (w *Writer) readLogEnd(ctx context.Context) error {
+	var last []*chunk
+	err := w.streams.Store.forEachChunk(ctx, w.logID(), w.state.End, withoutValues, func(c *chunk) bool {
+		w.noteChunk(c, nil)
+		last = []*chunk{c}
+		return true
+	})
+	if err == nil {
+		err = w.streams.Store.awaitDurable(ctx, last...)
+	}
+	w.isCurrent = err == nil
+	return err
+}
+
+// newChunk gives the entries their positions, and puts a discarding item before each attempt that replaces another. It also
+// returns the Item.Attempt of each emitter that has entries.
+func (w *Writer) newChunk(entries []logEntry) (*chunk, map[*Emitter]int64) {
+	state := &w.state
+	c := &chunk{log: w.logID(), first: state.End + 1, generation: w.id.Generation, reruns: state.Reruns}
+	c.nonce, c.at = bson.NewObjectID(), w.streams.Now()
+	attempts, latest := map[*Emitter]int64{}, map[string]int64{}
+	for _, entry := range entries {
+		em := entry.emitter
+		attempt, isKnown := attempts[em]
+		if !isKnown {
+			attempt = em.attempt
+		}
+		earlier, isKnown := latest[em.step]
+		if !isKnown {
+			earlier, isKnown = state.Unresolved[em.step]
+		}
+		if !isKnown && !entry.hasData() {
+			earlier = em.failed
+		}
+		if earlier != 0 && earlier != attempt {
+			c.add(Item{Step: em.step, Attempt: earlier, Discard: true})
+		}
+		if entry.hasData() {
+			attempt = cmp.Or(attempt, c.last()+1)
+			c.add(Item{Step: em.step, Attempt: attempt, Data: entry.data})
+		}
+		attempts[em], latest[em.step] = attempt, attempt
+	}
+	return c, attempts
+}
+
+// noteChunk advances the writer's state over a stored chunk.
+func (w *Writer) noteChunk(c *chunk, attempts map[*Emitter]int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for em, attempt := range attempts {
+		em.attempt = attempt
+	}
+	if w.state.End = c.last(); c.generation != w.id.Generation {
+		return
+	}
+	for _, item := range c.items {
+		if item.Discard {
+			item.Attempt = 0
+		}
+		w.state.Unresolved = withKey(w.state.Unresolved, item.Step, item.Attempt)
+	}
+}
+
+// trimLogIfDue deletes the expired chunks once an hour, one page after each write. The scan for orphans reaches an old log only weekly.
+func (w *Writer) trimLogIfDue(ctx context.Context) {
+	now := w.streams.Now()
+	cutoff := now.Add(-w.streams.Retention)
+	if w.streams.Retention < 0 || !w.state.Origin.Timestamp().Before(cutoff) || now.Sub(time.Unix(w.state.TrimmedAt, 0)) < time.Hour {
+		return
+	}
+	more, err := w.streams.Store.trimLog(ctx, w.logID(), cutoff)
+	if err != nil {
+		w.streams.Logger.Warn("flow: failed to delete expired items of a stream", "run", w.id.Run, "error", err)
+	}
+	if err != nil || !more {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.state.TrimmedAt = now.Unix()
+	}
+}

@@ -1,0 +1,165 @@
+package runquery
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"math"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/cursor"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// FailureCounts holds the numbers of retrying runs that flow.Stats reports. Failing counts those of them that need an operator's attention
+// (see Failure.IsStuck), and Blocked counts the failing runs that a bug blocks.
+type FailureCounts struct {
+	Retrying, Failing, Blocked int
+	OldestFailure              time.Time
+	RetryingByWorkflow         map[string]int
+	FailingByWorkflow          map[string]int
+	IsPartial                  bool // CountFailures stopped at maxRuns, so the true numbers may be higher
+}
+
+const retryingRunsBatchSize = 1001
+
+// CountFailures counts the retrying runs. It makes two searches, and if maxRuns is positive, each reads at most that many runs.
+func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
+	now := q.store.Now()
+	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
+	c.IsPartial, err = q.scanRetryingRuns(ctx, listPosition{}, maxRuns, func(r Row, _ listPosition) bool {
+		c.RetryingByWorkflow[r.DefinitionID]++
+		if c.Retrying++; !r.Failure.IsStuck(now) {
+			return true
+		}
+		if c.Failing++; r.Failure.IsBlocked() {
+			c.Blocked++
+		}
+		if c.FailingByWorkflow[r.DefinitionID]++; c.OldestFailure.IsZero() || r.Failure.Since.Before(c.OldestFailure) {
+			c.OldestFailure = r.Failure.Since
+		}
+		return true
+	})
+	return c, err
+}
+
+var retryingCursorDigest = cursor.Digest("failing runs")
+
+// Failing returns a page of the runs for which Failure.IsStuck is true, longest stuck first. maxRuns bounds the reads as in CountFailures.
+// next is the cursor of the next page, or empty. Returns ErrInvalid if after is not a cursor of this listing.
+func (q *Queue) Failing(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
+	now := q.store.Now()
+	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(r Row) bool { return r.Failure.IsStuck(now) })
+}
+
+// Retrying is like Failing, but also returns the retrying runs that do not need attention yet.
+func (q *Queue) Retrying(ctx context.Context, after string, limit, maxRuns int) (rows []Row, next string, _ error) {
+	return q.listRetryingRuns(ctx, after, limit, maxRuns, func(Row) bool { return true })
+}
+
+func (q *Queue) listRetryingRuns(
+	ctx context.Context, after string, limit, maxRuns int, isWanted func(Row) bool,
+) (rows []Row, next string, _ error) {
+	last, err := decodeCursor(after, retryingCursorDigest)
+	if err != nil {
+		return nil, "", err
+	}
+	_, err = q.scanRetryingRuns(ctx, last, maxRuns, func(r Row, at listPosition) bool {
+		switch {
+		case !isWanted(r):
+		case len(rows) == limit:
+			next = last.encodeCursor(retryingCursorDigest)
+		default:
+			rows, last = append(rows, r), at
+		}
+		return next == ""
+	})
+	return rows, next, err
+}
+
+// AllFailing iterates over all runs for which Failure.IsStuck is true, however many there are. An error ends the iteration.
+func (q *Queue) AllFailing(ctx context.Context) iter.Seq2[Row, error] {
+	return func(yield func(Row, error) bool) {
+		now := q.store.Now()
+		_, err := q.scanRetryingRuns(ctx, listPosition{}, 0, func(r Row, _ listPosition) bool { return !r.Failure.IsStuck(now) || yield(r, nil) })
+		if err != nil {
+			yield(Row{}, err)
+		}
+	}
+}
+
+// AllRetrying is like AllFailing, but also yields the retrying runs that do not need attention yet.
+func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
+	return func(yield func(Row, error) bool) {
+		if _, err := q.scanRetryingRuns(ctx, listPosition{}, 0, func(r Row, _ listPosition) bool { return yield(r, nil) }); err != nil {
+			yield(Row{}, err)
+		}
+	}
+}
+
+// scanRetryingRuns calls visit for each run that has a Failure, until visit returns false. It first reads the index of failing runs.
+// Earlier releases do not add runs to that index, so it then searches the RETRYING runs for the rest. If the index is missing, it searches
+// the RETRYING and then the RUNNING runs. If maxRuns is positive, each of the two searches reads at most that many runs.
+func (q *Queue) scanRetryingRuns(
+	ctx context.Context, at listPosition, maxRuns int, visit func(Row, listPosition) bool,
+) (isPartial bool, _ error) {
+	size := retryingRunsBatchSize
+	if maxRuns > 0 {
+		size = maxRuns
+	}
+	for {
+		docs, err := q.findRuns(ctx, retryingRunsQuery(at, size))
+		if errors.Is(err, errIndexMissing) {
+			at = listPosition{phase: phaseByID}
+			continue
+		}
+		if err != nil {
+			return false, err
+		}
+		for _, doc := range docs {
+			r := q.decodeRow(doc)
+			at.runID = r.ID
+			at.sortTime, _ = doc.Lookup("run", "failing", "stuck_at").AsFloat64OK()
+			if isNew := at.phase != phaseMissingTime || !r.isInFailingIndex; isNew && r.Failure != nil && !visit(r, at) {
+				return isPartial, nil
+			}
+		}
+		hasMore := len(docs) == size
+		switch isPartial = isPartial || hasMore && maxRuns > 0; {
+		case hasMore && maxRuns <= 0:
+		case at.phase == phaseByTime:
+			at = listPosition{phase: phaseMissingTime}
+		case at.phase == phaseByID:
+			at = listPosition{phase: phaseRunningByID}
+		default:
+			return isPartial, nil
+		}
+	}
+}
+
+func retryingRunsQuery(after listPosition, limit int) document.Query {
+	const stuckAtPath = "run.failing.stuck_at"
+	laterID := bson.E{Key: "_id", Value: rawbson.Op("$gt", after.runID)}
+	if after.phase != phaseByTime {
+		filter := bson.D{{Key: "status", Value: runformat.Retrying}, laterID}
+		if after.phase == phaseRunningByID {
+			filter[0].Value = runformat.Running
+		}
+		return document.Query{Filter: filter, Fields: rowProjection, Sort: document.OnlyID, Limit: limit}
+	}
+	// Exclude finished runs. Earlier releases leave run.failing set when they finish a run, so such runs could otherwise fill the batch.
+	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
+	filter := bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
+	if after.runID != "" {
+		filter = rawbson.Op("$or", bson.A{
+			bson.D{{Key: stuckAtPath, Value: after.sortTime}, laterID, unfinished},
+			bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gt", after.sortTime)}, unfinished},
+		})
+	}
+	return document.Query{Filter: filter, Fields: rowProjection, Sort: indexes.FailingRuns.Keys, Hint: indexes.FailingRuns.Keys, Limit: limit}
+}

@@ -1,0 +1,80 @@
+package runquery
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// This file lists the schedules of cron.Register. There may be millions, so the other queries on schedules leave them out.
+
+// IsEditable reports whether this is a schedule of cron.Register, as opposed to one of Workflow.Schedule.
+func (s Schedule) IsEditable() bool { return strings.HasPrefix(s.ID, runformat.CronPrefix) }
+
+// CheckEditableSchedules returns the schedules among the next limit runs that are named like one, sorted by ID. It omits the deleted and
+// cancelled ones. after is empty, or the result next of the previous page. next is empty on the last page.
+func (q *Queue) CheckEditableSchedules(
+	ctx context.Context, now time.Time, after string, limit int,
+) (_ []CheckedSchedule, next string, _ error) {
+	schedules, next, err := q.findEditableSchedules(ctx, after, limit)
+	if err != nil {
+		return nil, "", err
+	}
+	checked, err := q.checkSchedules(ctx, now, schedules)
+	return checked, next, err
+}
+
+// HasEditableSchedules reports whether an unfinished run has the ID of a schedule of cron.Register.
+func (q *Queue) HasEditableSchedules(ctx context.Context) (bool, error) {
+	schedules, next, err := q.findEditableSchedules(ctx, "", 1)
+	return len(schedules) > 0 || next != "", err
+}
+
+func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit int) (found []Schedule, next string, _ error) {
+	const afterAllIDs = "cron!" // "!" sorts right after the space in CronPrefix
+	filter := bson.D{
+		{Key: "status", Value: rawbson.Op("$in", []string{runformat.Running, runformat.Waiting, runformat.Retrying})},
+		{Key: "_id", Value: bson.D{{Key: "$gt", Value: max(after, runformat.CronPrefix)}, {Key: "$lt", Value: afterAllIDs}}},
+	}
+	query := document.Query{Filter: filter, Fields: scheduleProjection, Sort: document.OnlyID, Limit: limit + 1}
+	query.Hint = indexes.Ascending("status", "_id")
+	docs, err := q.findRuns(ctx, query)
+	if errors.Is(err, errIndexMissing) { // Set works before Setup
+		query.Hint = nil
+		docs, err = q.findRuns(ctx, query)
+	}
+	if len(docs) > limit {
+		docs, next = docs[:limit], rawbson.String(docs[limit-1].Lookup("_id"))
+	}
+	for _, doc := range docs {
+		if s, ok := decodeEditableSchedule(q.decodeRow(doc), doc); ok {
+			found = append(found, s)
+		}
+	}
+	return found, next, err
+}
+
+func decodeEditableSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
+	if !runformat.HasCronName(r.ID, rawbson.String(doc.Lookup("definition_id"))) {
+		return s, false
+	}
+	s = Schedule{Row: r, Name: strings.TrimPrefix(r.ID, runformat.CronPrefix)}
+	run, _ := s.decodeState(doc)
+	if s.Err != nil {
+		return s, true
+	}
+	state := run.CurrentCron(r.Status)
+	s.Spec, s.Last, s.Next = state.CronSpec, state.Due, state.Next
+	if state.SkipOverlap && !state.Due.IsZero() && !state.LastRun.IsZero() {
+		s.lastUnskippedRunID = runformat.ScheduledRunID(s.Name, state.LastRun)
+	}
+	return s, state.Cron != ""
+}

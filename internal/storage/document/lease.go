@@ -1,0 +1,122 @@
+package document
+
+import (
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+)
+
+// Lease is the decoded lease of a document. A lease is the exclusive right to deliver the document's pending
+// entries. It also records the delivery attempts of the first pending entry.
+//
+// A stored handler error resets Crashes, and a clean stop leaves it unchanged. A relay that takes over an expired lease dead-letters the
+// entry named by FinalID, even if that entry is no longer first.
+//
+// The stored lease also lists the timers that it has acked, in acked_timers. A timer has no identity besides its path and time, so a
+// repeated ack could otherwise remove the timer's replacement.
+type Lease struct {
+	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
+	Until        float64 // expiry time
+	HasUntil     bool    // Until is set
+	ClaimedAt    float64 // when the holder claimed the execution; 0 if unknown
+	Attempts     int     // delivery attempts of the entry that was next to deliver at claim time
+	Crashes      int     // consecutive earlier attempts that ended in a crash
+	Crashed      bool    // an earlier lease expired, and no handler error has been stored since
+	Queued       bool    // the lease may be waiting for a worker, so its expiry does not count as a crash
+	Excused      int     // attempts whose lease expired while waiting for a worker; they do not count as crashes
+	Postponed    int     // handler calls that were postponed; Attempts does not include them
+	FailingSince float64 // time of the first handler error for the entry named by Head
+	HasFailed    bool    // FailingSince is set
+	Head         string  // ID of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
+	FinalID      string  // the entry whose last attempt has started; it is kept if another entry moves ahead
+	Cause        string  // last handler error for the entry named by Head
+	StuckSince   float64 // time of the first failure or crash; 0 if unknown
+	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0
+}
+
+// IsBlockingLease reports whether a document's lease field holds a lease or backoff that has not ended.
+func IsBlockingLease(lease bson.RawValue, now float64) bool {
+	return isFutureTime(rawbson.Field(lease, "until"), now)
+}
+
+// LeaseOf returns the lease of a document, or the zero Lease if it has none.
+func LeaseOf(doc bson.Raw) Lease { return readLease(doc.Lookup("lease")) }
+
+func readLease(lease bson.RawValue) (l Lease) {
+	if lease.Type != bson.TypeEmbeddedDocument {
+		return l
+	}
+	l.Token, _ = rawbson.OptionalString(rawbson.Field(lease, "token"))
+	l.Until, l.HasUntil = ReadSeconds(rawbson.Field(lease, "until"))
+	l.ClaimedAt, _ = ReadSeconds(rawbson.Field(lease, "claimed_at"))
+	attempts, _ := rawbson.WholeNumber(rawbson.Field(lease, "attempts"))
+	deaths, crashed := rawbson.WholeNumber(rawbson.Field(lease, "deaths"))
+	excused, _ := rawbson.WholeNumber(rawbson.Field(lease, "excused"))
+	l.Attempts, l.Crashes, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
+	postponed, _ := rawbson.WholeNumber(rawbson.Field(lease, "postponed"))
+	l.Postponed = int(max(postponed, 0))
+	l.Queued, _ = rawbson.Field(lease, "queued").BooleanOK()
+	l.FailingSince, l.HasFailed = ReadSeconds(rawbson.Field(lease, "since"))
+	l.Head, _ = rawbson.OptionalString(rawbson.Field(lease, "head"))
+	l.FinalID, _ = rawbson.OptionalString(rawbson.Field(lease, "final"))
+	l.Cause, _ = rawbson.OptionalString(rawbson.Field(lease, "cause"))
+	l.StuckSince, _ = ReadSeconds(rawbson.Field(lease, "stuck"))
+	l.RetryAt, _ = ReadSeconds(rawbson.Field(lease, "retry_at"))
+	return l
+}
+
+// HeldBy matches an execution whose lease has the given token.
+func HeldBy(id, token string) bson.D { return append(ByID(id), e("lease.token", token)) }
+
+// HeldByAny matches the executions in ids whose lease has any of the tokens. The two lists are not paired:
+// ids[i] also matches if its lease has tokens[j]. This can happen, because one claim gives many executions
+// the same token.
+func HeldByAny(ids, tokens []string) bson.D {
+	return append(AnyID(ids), e("lease.token", op("$in", tokens)))
+}
+
+// TokenOnly projects only the lease token.
+var TokenOnly = op("lease.token", 1)
+
+// ExtendUpdate returns the update that extends a lease to until. It never shortens a lease. A leased
+// execution is not due, so the update also postpones due_at, in case a commit has set it to an earlier time.
+func ExtendUpdate(until float64) bson.D {
+	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
+}
+
+// LeasedQuery returns a query for the executions in ids that are leased with token.
+func LeasedQuery(ids []string, token string) Query {
+	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
+}
+
+// IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can
+// deliver new entries without claiming it again. The query excludes a paused execution, and one in which another
+// caller dead-lettered an entry under this lease. The holder must first ack that entry, which removes the dead
+// letter. With CountsEveryAttempt, the query also excludes a lease that names an entry.
+func (r *Rules) IntactLeaseQuery(id, token string) Query {
+	q := LeasedQuery([]string{id}, token)
+	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)), notPausedFilter)
+	if r.CountsEveryAttempt { // a lease that names an entry counts the attempts of no other
+		q.Filter = append(q.Filter, e("lease.head", op("$exists", false)))
+	}
+	return q
+}
+
+// StillCommittedFilter matches the execution if its last commit, as read by LeasedQuery into doc, is still
+// stored. The check is needed because a standalone server can lose recent commits when it crashes.
+func StillCommittedFilter(doc bson.Raw) bson.D {
+	filter := bson.D{e("_id", doc.Lookup("_id"))}
+	version, ok := rawbson.WholeNumber(doc.Lookup("version"))
+	if !ok {
+		return filter
+	}
+	filter = append(filter, e("version", op("$gte", version)))
+	if slot := SlotOf(doc, version); slot.IsForVersion(version) {
+		filter = append(filter, mayContainCommitIDFilter(version, slot))
+	}
+	return filter
+}
+
+// SetDueAt returns the update that overwrites due_at, regardless of the pending entries. It does not grow the
+// document.
+func SetDueAt(at float64) bson.D { return op("$set", op("due_at", at)) }

@@ -1,0 +1,143 @@
+package document
+
+import (
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+)
+
+// needsPipelineUpdate reports whether the commit must be sent as an aggregation pipeline. A pipeline costs
+// about twice as much as update operators, so it is used only for what they cannot do well.
+func (c *Commit) needsPipelineUpdate() bool {
+	// Another library made the last commit, and may have left the trace or the processed event IDs very long.
+	// A pipeline trims them, because $push with $slice takes quadratic time: 60,000 IDs exceed any timeout.
+	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
+	// The server rejects $pull and $push on the same array (error 40).
+	pulls := false
+	for _, kind := range SequencedKinds {
+		pulls = pulls || c.Mode != ModeFillStub && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.MayReplaceEvents)
+	}
+	// Only a pipeline can compute values from the stored document: the trace step's position, if concurrent
+	// AppendTrace calls keep moving the end of the trace, and whether dead letters remain (if not, dead_at is
+	// removed).
+	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
+}
+
+// ReplacesEvents reports whether the commit overwrites the outbox array with its new events, instead of
+// removing the acked events and then appending. Overwriting needs no pipeline, so it costs half as much and
+// can be batched with other commits.
+func (c *Commit) ReplacesEvents() bool {
+	return c.MayReplaceEvents && c.Mode == ModeUpdate && len(c.Emits) > 0 && !c.needsPipelineUpdate()
+}
+
+// fieldTypeCheckExpr returns the $expr condition that checks field types for a pipeline update. Update
+// operators fail on a field of the wrong type, but a pipeline would overwrite it.
+func (c *Commit) fieldTypeCheckExpr() bson.Raw {
+	if !c.ServerTraceIndex {
+		return hasValidArrayAndSubdocumentTypesExpr
+	}
+	return rawbson.MustMarshal(and(hasValidArrayAndSubdocumentTypesExpr, hasValidNextTraceIndexExpr))
+}
+
+func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
+	stages := bson.A{op("$set", replaceNullArraysAndSubdocuments)}
+	if c.ServerTraceIndex {
+		stages = append(stages, op("$set", op("trace_next", nextTraceIndexExpr)))
+	}
+	if c.RemovesDeadLetters {
+		stages = append(stages, op("$set", bson.D{removeDeadLetters(newEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
+	}
+	stages = append(stages, op("$set", r.pipelineSetFields(c)))
+	unset, dollarTimers := r.fieldsToRemoveInPipeline(c)
+	if len(unset) > 0 {
+		stages = append(stages, op("$unset", unset))
+	}
+	if len(dollarTimers) > 0 {
+		stages = append(stages, unsetDollarPrefixedTimersStage(dollarTimers))
+	}
+	return stages
+}
+
+// pipelineSetFields returns the $set fields of a commit that is sent as a pipeline. Values are wrapped in
+// $literal, so that a string such as "$text" is not read as a field path.
+func (r *Rules) pipelineSetFields(c *Commit) bson.D {
+	var set bson.D
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })) {
+		switch key := field.Key(); {
+		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex, strings.HasPrefix(key, traceTimesField): // these fields are set after the loop
+		default:
+			set = append(set, e(key, literal(field.Value())))
+		}
+	}
+	set = append(set, removeAckedAndAppendItems("outbox", c.Acks.Seqs[Outbox], literal(buildArray(c.appendOutboxEvents)), 0))
+	set = append(set, removeAckedAndAppendItems("spawns", c.Acks.Seqs[Spawns], literal(buildArray(c.appendSpawns)), 0))
+	switch {
+	case c.ServerTraceIndex:
+		set = append(set, removeAckedAndAppendItems("trace", nil, bson.A{addPositionToTraceStepExpr(c.Trace)}, r.TraceMax), e("trace_next", toInt32OrInt64Expr(incrementedTraceIndexExpr)))
+	case c.Trace != nil:
+		set = append(set, removeAckedAndAppendItems("trace", nil, literal(buildArray(c.appendTraceStep)), r.TraceMax))
+	}
+	if c.storesTraceTime() {
+		index := any(c.TraceIndex)
+		if c.ServerTraceIndex {
+			index = "$trace_next"
+		}
+		set = append(set, e(traceTimesField, r.addTraceTimeExpr(c.Trace, index, c.Now)))
+	}
+	if c.Processed != "" && !c.AlreadyProcessed {
+		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
+	}
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendDueTimerAndFinishTimes(dst, c) })) {
+		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))
+	}
+	return set
+}
+
+// removeAckedAndAppendItems returns a $set field that rewrites the named array. It removes the elements whose
+// sequence number is in acked, and appends items. If keep is positive, only the last keep elements remain.
+func removeAckedAndAppendItems(field string, acked []int64, items any, keep int) bson.E {
+	kept := any(orEmptyArray("$" + field))
+	if len(acked) > 0 {
+		kept = filterExpr(kept, not(op("$in", bson.A{"$$this.seq", acked})))
+	}
+	return e(field, lastElementsExpr(concatArrays(kept, items), keep))
+}
+
+// lastElementsExpr returns an expression for the last keep elements of array, or all of them if keep <= 0.
+func lastElementsExpr(array any, keep int) any {
+	if keep <= 0 {
+		return array
+	}
+	return op("$slice", bson.A{array, -keep})
+}
+
+// fieldsToRemoveInPipeline returns the fields to remove. Timer names that begin with "$", which the Python library
+// harel can write, are returned separately, because $unset rejects them.
+func (r *Rules) fieldsToRemoveInPipeline(c *Commit) (unset, timerNamesWithDollarPrefix []string) {
+	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })) {
+		if key, found := strings.CutPrefix(field.Key(), "timers.$"); found {
+			timerNamesWithDollarPrefix = append(timerNamesWithDollarPrefix, "$"+key)
+			continue
+		}
+		unset = append(unset, field.Key())
+	}
+	return unset, timerNamesWithDollarPrefix
+}
+
+func unsetDollarPrefixedTimersStage(names []string) bson.D {
+	rest := any("$timers")
+	for _, name := range names {
+		rest = withoutField(name, rest)
+	}
+	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
+}
+
+func buildDocument(fields func([]byte) []byte) bson.Raw {
+	return rawbson.EndDocument(fields([]byte{0, 0, 0, 0}), 0)
+}
+
+func buildArray(items func([]byte) []byte) bson.RawValue {
+	return bson.RawValue{Type: bson.TypeArray, Value: buildDocument(items)}
+}

@@ -1,0 +1,94 @@
+package document
+
+import (
+	"fmt"
+	"hash/crc32"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
+)
+
+// SeqRange is a range of sequence numbers of one kind that is reserved for an execution. It starts above the highest
+// number that the execution has used, and ends at Last. Any process may use these numbers for the execution without
+// writing to a counter. The zero value means that no range is stored.
+type SeqRange struct {
+	Last int64 // 0 if the execution has no usable range
+	// Interrupted is true if a writer that ignores ranges, such as the Python library harel, may have used a number
+	// that seq_hi does not show. Only a number that is newly taken from the counter is then sure to be higher.
+	Interrupted bool
+
+	checksum int64
+}
+
+// rangeKey returns the key in seq_hi that holds the range of a kind. The suffix is part of the storage format.
+func rangeKey(kind Kind) string { return kind.Name() + "_run" }
+
+// rangeChecksum ties a range to one version of one execution. A range fails the check, and is not used, if it is
+// damaged, was copied from another execution, or predates a commit by a writer that ignores ranges.
+func rangeChecksum(id string, kind Kind, version, high, last int64) int64 {
+	return int64(crc32.ChecksumIEEE(fmt.Appendf(nil, "%s %d %d %d %s", kind.Name(), version, high, last, id)))
+}
+
+// readRange reads a range from the seq_hi field of an execution at the given version.
+func readRange(id string, kind Kind, version int64, seqHigh bson.RawValue) SeqRange {
+	stored := rawbson.Field(seqHigh, rangeKey(kind))
+	if rawbson.IsMissing(stored) {
+		return SeqRange{}
+	}
+	high, _ := rawbson.WholeNumber(rawbson.Field(seqHigh, kind.Name()))
+	last, _ := rawbson.WholeNumber(rawbson.Field(stored, "last"))
+	checksum, ok := rawbson.WholeNumber(rawbson.Field(stored, "check"))
+	if !ok || checksum != rangeChecksum(id, kind, version, high, last) {
+		return SeqRange{Interrupted: true}
+	}
+	return SeqRange{Last: last, checksum: checksum}
+}
+
+// rangeAfter returns the range of a kind once the commit has been applied. A commit that takes no numbers of that kind
+// keeps the range, and updates its checksum.
+func (c *Commit) rangeAfter(kind Kind) SeqRange {
+	base, last := c.Base.SeqRanges[kind], c.rangeLast[kind]
+	if c.Count(kind) == 0 {
+		last = base.Last
+	}
+	if last == 0 {
+		return SeqRange{Interrupted: base.Interrupted}
+	}
+	high := max(c.Base.SeqHigh[kind], c.LastSeq(kind))
+	return SeqRange{Last: last, checksum: rangeChecksum(c.ID, kind, c.OldVersion+1, high, last)}
+}
+
+// appendRanges appends the ranges that the commit stores, with prefix before each key.
+func (c *Commit) appendRanges(dst []byte, prefix string) []byte {
+	for _, kind := range SequencedKinds {
+		if r := c.rangeAfter(kind); r.Last != 0 {
+			dst = rawbson.AppendDocument(dst, prefix+rangeKey(kind), func(dst []byte) []byte {
+				return rawbson.AppendInt(rawbson.AppendInt(dst, "last", r.Last), "check", r.checksum)
+			})
+		}
+	}
+	return dst
+}
+
+// appendRangesUnchangedConditions appends filter conditions that the ranges are still as they were read. If the caller
+// never loaded the execution, the filter has no commit ID, and would otherwise match a deleted and recreated execution.
+func (c *Commit) appendRangesUnchangedConditions(dst []byte) []byte {
+	for _, kind := range SequencedKinds {
+		if r := c.Base.SeqRanges[kind]; r.Last != 0 {
+			dst = rawbson.AppendInt(dst, "seq_hi."+rangeKey(kind)+".check", r.checksum)
+		}
+	}
+	return dst
+}
+
+// refreshRange rereads a range from doc, and records whether the commit relied on a range that has changed.
+func (c *Commit) refreshRange(doc bson.Raw, kind Kind) {
+	before, stored := c.Base.SeqRanges[kind], readRange(c.ID, kind, c.OldVersion, doc.Lookup("seq_hi"))
+	c.Base.SeqRanges[kind] = stored
+	// An earlier attempt of this commit may still be in flight. Taking new numbers is safe only if that attempt's
+	// filter can no longer match.
+	if before.Last != 0 && before.checksum != stored.checksum {
+		c.rangeHasChanged = true
+	}
+}

@@ -1,0 +1,78 @@
+package notify
+
+import (
+	"context"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/sharding"
+	"github.com/execstore/mongostore/internal/base/wait"
+)
+
+// Behind a router, all notifications load one shard. So a busy sender announces a quiet period, in which it sends
+// nothing, and listeners wake their subscribers by a timer instead of reading the collection. Listeners of earlier
+// releases ignore the announcement, and get the next notification at most maxQuietPeriod late.
+
+const (
+	quietWakeInterval  = 50 * time.Millisecond // how often a listener wakes its subscribers in a quiet period
+	minQuietPeriod     = 2 * quietWakeInterval
+	maxQuietPeriod     = time.Second
+	sendsBeforeBackoff = 8 // a shorter burst is not sustained load
+)
+
+// sendPacer decides when a Notifier may send. Only sendLoop uses it.
+type sendPacer struct {
+	nextSendAt time.Time
+	busySends  int           // consecutive sends that were needed about as soon as they were allowed
+	quiet      time.Duration // the period that the latest notification announced, or 0
+}
+
+// beginSend returns the quiet period to announce in the notification that is sent at now. calls is the number of Notify
+// calls that the notification combines. beginSend calls mayBackOff only under sustained load.
+func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
+	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
+		p.busySends, p.quiet = 0, 0
+	}
+	if p.busySends++; p.busySends > sendsBeforeBackoff && mayBackOff() {
+		p.quiet = min(max(2*p.quiet, minQuietPeriod), maxQuietPeriod)
+	}
+	return p.quiet
+}
+
+// endSend records that a send ended at now. After a failure, no listener knows of the quiet period.
+func (p *sendPacer) endSend(now time.Time, err error) {
+	if err != nil {
+		p.busySends, p.quiet = 0, 0
+	}
+	p.nextSendAt = now.Add(max(p.quiet, minSendInterval))
+}
+
+// isSharded reports whether notifications go through a router. Only sendLoop calls it.
+func (n *Notifier) isSharded(ctx context.Context) bool {
+	if n.routing == nil {
+		server, err := mongox.Hello(ctx, n.coll.Database().Client())
+		if err != nil {
+			return false
+		}
+		n.routing = sharding.For(server.Router)
+	}
+	return n.routing.IsSharded()
+}
+
+// announcedQuietPeriod returns the quiet period that a notification announces, or 0.
+func announcedQuietPeriod(notification bson.Raw) time.Duration {
+	ms, _ := notification.Lookup("quiet_ms").AsInt64OK()
+	return time.Duration(min(max(ms, 0), maxQuietPeriod.Milliseconds())) * time.Millisecond
+}
+
+// pauseBetweenReads waits before the next read of the collection. In a quiet period it wakes the subscribers.
+func (n *Notifier) pauseBetweenReads(ctx context.Context, quiet time.Duration) {
+	if quiet == 0 {
+		wait.For(ctx, minCursorReadInterval)
+	}
+	for end := time.Now().Add(quiet); time.Now().Before(end) && wait.For(ctx, quietWakeInterval); {
+		n.notifySubscribers(0)
+	}
+}

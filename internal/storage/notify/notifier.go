@@ -1,0 +1,210 @@
+// Package notify lets one process wake another. Inserting a document into a small capped collection wakes the
+// tailable cursors on it within a millisecond, on any topology.
+//
+// Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If
+// the collection is unavailable, notifications are dropped.
+package notify
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/sharding"
+	"github.com/execstore/mongostore/internal/base/wait"
+)
+
+// Collection is the name of the notification collection, without the store's prefix.
+const Collection = "bell"
+
+const (
+	minSendInterval             = 20 * time.Millisecond // minimum time between two notifications from one Notifier
+	sendTimeout                 = 5 * time.Second       // enough for a new connection and a write on a slow server
+	pauseAfterRejectedSend      = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
+	cappedCollectionBytes       = 64 << 10              // fits more than a thousand notifications
+	maxPlausibleCappedDocCount  = 10_000                // a higher count means that the collection is not capped
+	sendsPerCollectionSizeCheck = 100
+)
+
+// neverDue is the due time that means "no work is due". Listeners ignore notifications that carry it.
+var neverDue = math.Inf(1)
+
+// Notifier sends and receives notifications. Each notification carries the time at which work becomes due, in
+// seconds on the store's clock. A Notifier is safe for concurrent use.
+type Notifier struct {
+	coll   *mongo.Collection
+	logger *slog.Logger
+
+	mu                       sync.Mutex
+	unsentDueTime            float64            // earliest due time that awaits sending; neverDue if there is none
+	unsentCalls              int                // calls of Notify since the last send
+	cancelPausesBetweenSends context.CancelFunc // makes sendLoop stop pausing between notifications
+	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
+	sendPausedUntil          time.Time
+	pacer                    sendPacer
+	routing                  sharding.Routing // nil until sustained load makes it matter
+	sentCount                int
+
+	subscribers     map[*subscriber]bool
+	stopListening   func(grace time.Duration) // blocks until listenLoop has exited
+	listening       atomic.Bool
+	logFallbackOnce sync.Once
+}
+
+// New returns a Notifier on the collection prefix+Collection. It performs no I/O.
+func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
+	coll := db.Collection(prefix+Collection, options.Collection().
+		SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary()))
+	return &Notifier{coll: coll, logger: logger, unsentDueTime: neverDue, subscribers: map[*subscriber]bool{}}
+}
+
+// CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
+// empty collection closes immediately. An existing collection with that name is left unchanged.
+func (n *Notifier) CreateCollection(ctx context.Context) error {
+	err := n.createCappedCollection(ctx)
+	if err == nil {
+		err = n.ensureCollectionNotEmpty(ctx)
+	}
+	if mongox.HasCode(err, mongox.CodeNamespaceExists) {
+		return nil
+	}
+	return err
+}
+
+// ensureCollectionNotEmpty inserts a document, because a tailable cursor on an empty collection closes at once.
+func (n *Notifier) ensureCollectionNotEmpty(ctx context.Context) error {
+	// As a retryable write, the insert also updates its session's entry in config.transactions. The driver
+	// may reuse that session for a transaction, which writes the same entry. Wait for a majority, or else the
+	// transaction's snapshot could be older than the insert, which causes a write conflict.
+	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
+	return err
+}
+
+func (n *Notifier) createCappedCollection(ctx context.Context) error {
+	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(cappedCollectionBytes))
+}
+
+func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
+
+// Notify asynchronously notifies other processes that work is due at the given time. Calls within
+// minSendInterval are coalesced into one notification with the earliest due time. Behind a router, that
+// interval grows to maxQuietPeriod under sustained load.
+func (n *Notifier) Notify(due float64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if time.Now().Before(n.sendPausedUntil) {
+		return
+	}
+	n.unsentCalls++
+	if n.unsentDueTime = min(n.unsentDueTime, due); n.sendLoopDone != nil {
+		return
+	}
+	throttle, stopThrottle := context.WithCancel(context.Background())
+	n.cancelPausesBetweenSends, n.sendLoopDone = stopThrottle, make(chan struct{})
+	go n.sendLoop(throttle)
+}
+
+// sendLoop sends pending notifications, as far apart as the pacer says. Cancelling throttle removes the pauses.
+func (n *Notifier) sendLoop(throttle context.Context) {
+	for pending := true; pending; pending = n.shouldSendLoopContinue() {
+		wait.For(throttle, time.Until(n.pacer.nextSendAt))
+		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
+		due, calls := n.takeUnsent()
+		quiet := n.pacer.beginSend(time.Now(), calls, func() bool { return n.isSharded(ctx) })
+		err := n.insertNotification(ctx, due, quiet)
+		n.pacer.endSend(time.Now(), err)
+		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
+			n.pauseSending()
+		}
+		cancel()
+	}
+}
+
+func (n *Notifier) takeUnsent() (due float64, calls int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	due, calls = n.unsentDueTime, n.unsentCalls
+	n.unsentDueTime, n.unsentCalls = neverDue, 0
+	return due, calls
+}
+
+// shouldSendLoopContinue reports whether a notification is pending. If none is, it marks sendLoop as finished.
+func (n *Notifier) shouldSendLoopContinue() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.unsentDueTime != neverDue {
+		return true
+	}
+	n.cancelPausesBetweenSends()
+	close(n.sendLoopDone)
+	n.sendLoopDone = nil
+	return false
+}
+
+// isCollectionUncapped reports whether the notification collection has outgrown its size cap. Copying a
+// database document by document loses the cap. To save commands, most calls return false without checking.
+func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
+	if n.sentCount++; n.sentCount%sendsPerCollectionSizeCheck != 1 {
+		return false
+	}
+	count, err := n.coll.EstimatedDocumentCount(ctx)
+	if err != nil || count <= maxPlausibleCappedDocCount {
+		return false
+	}
+	n.sentCount = 0 // makes the next call count the collection's documents again, instead of skipping the check
+	return true
+}
+
+func (n *Notifier) pauseSending() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.sendPausedUntil, n.unsentDueTime = time.Now().Add(pauseAfterRejectedSend), neverDue
+}
+
+// insertNotification inserts a notification only if the collection already contains one. A plain insert would
+// recreate a dropped collection without its cap, and the collection would grow forever.
+func (n *Notifier) insertNotification(ctx context.Context, due float64, quiet time.Duration) error {
+	doc := append(notificationDoc(due), bson.E{Key: "_id", Value: bson.NewObjectID()})
+	if quiet > 0 {
+		doc = append(doc, bson.E{Key: "quiet_ms", Value: quiet.Milliseconds()})
+	}
+	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
+	cursor, err := n.coll.Aggregate(ctx, mongo.Pipeline{
+		stage("$limit", 1),
+		stage("$match", stage("due", stage("$type", "number"))),
+		stage("$replaceWith", stage("$literal", doc)),
+		stage("$merge", bson.D{{Key: "into", Value: n.coll.Name()}, {Key: "whenMatched", Value: "fail"}}),
+	})
+	if err != nil {
+		return err
+	}
+	return cursor.Close(ctx)
+}
+
+// Flush waits until all pending notifications have been sent, or ctx is done.
+func (n *Notifier) Flush(ctx context.Context) error {
+	n.mu.Lock()
+	stopThrottle, sendDone := n.cancelPausesBetweenSends, n.sendLoopDone
+	n.mu.Unlock()
+	if sendDone == nil {
+		return nil
+	}
+	stopThrottle()
+	select {
+	case <-sendDone:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,156 @@
+// Package readahead reads the head of the queue of due executions without rescanning deleted index keys.
+//
+// Each finished execution leaves a deleted key at the start of the due_at index. The server steps over every such key
+// until it rewrites the index page, at the latest at its next checkpoint, which is usually a minute away. A fast
+// claimer therefore spends most of each query on the executions that it has already finished.
+//
+// A query cannot resume among equal keys. So if many executions are due at the same time, as timers often are, a Reader
+// reads their IDs ahead and fetches its pages by ID. It still queries for earlier due times before each page, so the
+// claim order is unchanged.
+//
+// That query would also step over the deleted keys, because a scan ends only at a live key. The Reader therefore leaves
+// the first of the tied executions, the stopper, until the others have run out.
+package readahead
+
+import (
+	"context"
+	"math"
+	"slices"
+	"sync"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/storage/document"
+)
+
+const (
+	// MinTies is how many executions with one due time a Reader must read within MaxAgeSeconds before it reads ahead.
+	// For fewer, the deleted keys cost less than the additional queries.
+	MinTies = 2000
+	// MaxAgeSeconds limits the age of the IDs that were read ahead. An execution that is missing from them, such as one
+	// whose lease has expired since, waits at most that much longer.
+	MaxAgeSeconds = 5.0
+	// MaxStopperSeconds limits the wait of the stopper, in case new executions keep arriving with the same due time.
+	MaxStopperSeconds = 300.0
+
+	maxIDs     = 10_000
+	maxIDBytes = 4 << 20
+	minPages   = 4 // reading fewer pages ahead saves too little
+)
+
+// Find runs a query on the executions collection.
+type Find func(context.Context, document.Query) ([]bson.Raw, error)
+
+// Reader reads pages of due executions for one claimer, whose definitions and range of IDs must not change. The zero
+// value is ready for use. It is safe for concurrent use.
+type Reader struct {
+	mu   sync.Mutex
+	ties ties
+}
+
+// ties describes the executions at the head of the queue that have the same due time.
+type ties struct {
+	dueAt          float64
+	firstReadAt    float64         // when the Reader first read one of them, in Unix seconds
+	since          float64         // when the counts began, and ids was read; in Unix seconds
+	count, idBytes int             // the number of these executions read since then, and the size of their IDs
+	ids            []bson.RawValue // the executions to read next, in index order
+}
+
+// Read returns the result of document.DueQuery, except that it may choose others among executions with equal due times.
+// A page that is not full is always the result of that query itself, so it proves that nothing else in the range is due.
+// It does not read ahead for a claimer that has left the head of the queue to avoid other claimers.
+func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions []string, page document.DueRange) ([]bson.Raw, error) {
+	if !page.IsHead() || !r.mu.TryLock() { // a concurrent claim must not wait for this one's queries
+		return find(ctx, document.DueQuery(now, definitions, page))
+	}
+	defer r.mu.Unlock()
+	r.ties.expire(now)
+	var docs []bson.Raw
+	var err error
+	if len(r.ties.ids) >= page.Limit || r.ties.numIDsToReadAhead() >= minPages*page.Limit {
+		queries := document.TiedQueries{Now: now, DueAt: r.ties.dueAt, Definitions: definitions, Page: page}
+		if docs, err = r.ties.readPage(ctx, find, queries); len(docs) < page.Limit {
+			r.ties = ties{} // these executions have run out, or another claimer is taking them
+		}
+	}
+	if len(docs) < page.Limit && err == nil {
+		docs, err = find(ctx, document.DueQuery(now, definitions, page))
+	}
+	r.ties.record(docs, now)
+	return docs, err
+}
+
+// expire drops old IDs. It also stops reading ahead if the claimer is slow, or the stopper has waited long enough.
+func (t *ties) expire(now float64) {
+	isOld := math.Abs(now-t.since) > MaxAgeSeconds
+	switch {
+	case isOld && t.count < MinTies, math.Abs(now-t.firstReadAt) > MaxStopperSeconds:
+		*t = ties{}
+	case isOld:
+		t.ids = nil
+	}
+}
+
+// numIDsToReadAhead grows with the claimer's speed, so that few IDs expire unused.
+func (t *ties) numIDsToReadAhead() int {
+	if t.count < MinTies {
+		return 0
+	}
+	return min(2*t.count, maxIDs, maxIDBytes/(t.idBytes/t.count+1))
+}
+
+// readPage returns the executions that are due before t.dueAt, followed by the next ones in t.ids that are still due.
+func (t *ties) readPage(ctx context.Context, find Find, queries document.TiedQueries) ([]bson.Raw, error) {
+	earlier, err := find(ctx, queries.Earlier())
+	wanted := queries.Page.Limit - len(earlier)
+	if err != nil || wanted == 0 {
+		return earlier, err
+	}
+	if len(t.ids) < wanted {
+		found, err := find(ctx, queries.IDs(t.numIDsToReadAhead()))
+		if err != nil || len(found) <= wanted {
+			return nil, err
+		}
+		*t = ties{dueAt: t.dueAt, firstReadAt: t.firstReadAt, since: queries.Now}
+		for _, doc := range found[1:] { // the first is the stopper
+			t.ids = append(t.ids, doc.Lookup("_id"))
+		}
+	}
+	ids := t.ids[:wanted]
+	t.ids = t.ids[wanted:]
+	docs, err := find(ctx, queries.ByID(ids))
+	if err != nil {
+		return nil, err
+	}
+	return append(earlier, sortLike(docs, ids)...), nil
+}
+
+// record counts the executions at the end of a page that have the same due time.
+func (t *ties) record(docs []bson.Raw, now float64) {
+	for i, doc := range slices.Backward(docs) {
+		dueAt, _ := document.ReadSeconds(doc.Lookup("due_at"))
+		if dueAt != t.dueAt {
+			if i < len(docs)-1 {
+				return
+			}
+			*t = ties{dueAt: dueAt, firstReadAt: now, since: now}
+		}
+		t.count, t.idBytes = t.count+1, t.idBytes+len(doc.Lookup("_id").Value)
+	}
+}
+
+// sortLike puts docs in the order of their IDs in ids.
+func sortLike(docs []bson.Raw, ids []bson.RawValue) []bson.Raw {
+	byID := make(map[string]bson.Raw, len(docs))
+	for _, doc := range docs {
+		byID[string(doc.Lookup("_id").Value)] = doc
+	}
+	sorted := make([]bson.Raw, 0, len(docs))
+	for _, id := range ids {
+		if doc, ok := byID[string(id.Value)]; ok {
+			sorted = append(sorted, doc)
+		}
+	}
+	return sorted
+}
