@@ -58,7 +58,7 @@ linters:
               desc: imports testcontainers-go; use internal/testenv/mongod instead
             - pkg: github.com/testcontainers
               desc: test-only dependency in a package that users build
-        # The layers, from the lowest; see CONTRIBUTING.md#source-layout. With list-mode lax, a package may import anything
+        # The layers, from the lowest; see .github/CONTRIBUTING.md#source-layout. With list-mode lax, a package may import anything
         # from other modules, and from this one only what allow lists.
         layer-base:
           files: ["**/internal/base/**", "**/internal/texts/**", "!$test"]

@@ -61,7 +61,7 @@ OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
 ALL_PKGS      = $(call list_packages,.)
 
 # The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
-RACE_PKGS = ./tests/flow ./tests/store ./outbox . ./flow ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
+RACE_PKGS = ./tests/flow ./tests/store ./tests/batching ./outbox . ./flow ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
 	$(addprefix ./internal/storage/,runner notify sequence readahead scanbound)
 
 # $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
@@ -165,7 +165,7 @@ demo/sharded: ## run the orders demo on a sharded cluster while chunks move and 
 	@$(GO) build -o .bin/ ./examples/orders
 	@.bin/orders -sharded -orders 300 -kills 6 $(ARGS)
 
-## More tests; CONTRIBUTING.md says which to run for a change
+## More tests; .github/CONTRIBUTING.md says which to run for a change
 
 # Fewer tests run at once than in make test, because large tests that share a core come close to their timeouts.
 .PHONY: test/large

@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
+	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
@@ -85,6 +86,17 @@ func (q adminQueries) ExtendClaimTimeout() { q.claims.lockWait = q.cfg.OpTimeout
 
 // ExtendNextClaimTimeout is like ExtendClaimTimeout, but the timeout adapts to the server again after one write.
 func (q adminQueries) ExtendNextClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
+
+// ResetBatchers lets a test decide when queued calls are sent. No call may be in flight.
+func (q adminQueries) ResetBatchers(cfg batch.Config) { q.initBatchers(cfg) }
+
+// SetInsertBatcher lets a test intercept first commits. No call may be in flight.
+func (q adminQueries) SetInsertBatcher(g *batch.Group[bson.Raw, bool]) { q.insertBatcher = g }
+
+// QueuedCalls returns the number of loads and commits that wait for a shared command.
+func (q adminQueries) QueuedCalls() int {
+	return q.loadBatcher.QueueLen() + q.insertBatcher.QueueLen() + q.updateBatcher.QueueLen() + q.secondUpdateBatcher.QueueLen()
+}
 
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {

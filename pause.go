@@ -40,6 +40,16 @@ func (s *Store) Resume(ctx context.Context, id string) (bool, error) {
 	return s.changeSchedule(ctx, "resume", id, s.documentRules.Resume)
 }
 
+// PauseAfterRestore is like Pause, and sets Summary.PausedAfterRestore.
+func (q adminQueries) PauseAfterRestore(ctx context.Context, id string) (bool, error) {
+	return q.changeSchedule(ctx, "pause", id, q.documentRules.PauseAfterRestore)
+}
+
+// ResumeAfterRestore is like Resume, but ends only a pause of PauseAfterRestore.
+func (q adminQueries) ResumeAfterRestore(ctx context.Context, id string) (bool, error) {
+	return q.changeSchedule(ctx, "resume", id, q.documentRules.ResumeAfterRestore)
+}
+
 // RetryNow ends the backoff of an execution's failed entry, which keeps its attempt count. It never fires a timer
 // early. It reports false if no entry is waiting for a retry, or if the execution is leased or paused. After
 // Interrupt, it can start the retry before the interrupted handler has returned.

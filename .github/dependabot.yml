@@ -9,12 +9,12 @@ updates:
       modules:
         patterns: ["*"]
     ignore:
-      # Only scripts/pin changes the version that otelmongostore requires; see CONTRIBUTING.md#releasing.
+      # Only scripts/pin changes the version that otelmongostore requires; see .github/CONTRIBUTING.md#releasing.
       - dependency-name: github.com/execstore/mongostore
       - dependency-name: github.com/execstore/mongostore/bench
 
   - package-ecosystem: gomod
-    directory: /tools
+    directory: /scripts/tools
     schedule:
       interval: monthly
     allow:

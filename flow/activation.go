@@ -18,7 +18,7 @@ import (
 // activation is one replay of a run's function, from its wake event until all branches have returned or stopped. One
 // commit then stores the outcome and acks the event. That commit fails if the event's lease was lost.
 //
-// Each feature keeps its state in a part with a type of its own. CONTRIBUTING.md lists the locks and their order.
+// Each feature keeps its state in a part with a type of its own. ARCHITECTURE.md lists the locks and their order.
 type activation struct {
 	*Engine
 	ctx     context.Context // cancelled when the lease is lost, or once a shutdown has lasted for Options.StopTimeout

@@ -6,7 +6,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file is the template for CONTRIBUTING.md#adding-a-kind-of-call. It is only compiled, so that a rename cannot outdate it.
+// This file is the template for "Adding a kind of call" in ARCHITECTURE.md. It is only compiled, so that a rename cannot outdate it.
 var _ = hostname
 
 // A real kind belongs in internal/storage/runformat/calls.go.

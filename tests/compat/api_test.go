@@ -26,7 +26,7 @@ func TestAPI(t *testing.T) {
 	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
 		source := b.source(t, filepath.Base(dir))
 		once.Do(func() {
-			apidiff = runInDir(t, filepath.Join(moduleRoot, "tools"), "go", "tool", "-n", "apidiff")
+			apidiff = runInDir(t, filepath.Join(moduleRoot, "scripts", "tools"), "go", "tool", "-n", "apidiff")
 			current = exportAPI(t, apidiff, moduleRoot, currentDir)
 		})
 		require.NotEmpty(t, current, "another subtest has failed to export the current API")

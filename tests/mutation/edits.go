@@ -110,17 +110,17 @@ var rootEdits = []Edit{
 		New: "results[e.Index] = Result[bool]{Value: true, ",
 	},
 	{
-		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Rule: "a read joins a command in flight", File: "reads.go",
 		Old: "func (s *Store) readForLoad(",
 		New: "func (s *Store) readWithoutJoining(",
 	},
 	{
-		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Rule: "a read joins a command in flight", File: "reads.go",
 		Old: "\t\"time\"\n",
 		New: "\t\"sync\"\n\t\"time\"\n",
 	},
 	{
-		Rule: "a read joins a command in flight", File: "reads_batch.go",
+		Rule: "a read joins a command in flight", File: "reads.go",
 		Old: "type loadSender struct{ store *Store }",
 		New: "type loadSender struct{ store *Store }\n" + joiningReadForLoad,
 	},

@@ -6,6 +6,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore/internal/base/batch"
 )
 
 // Queries are the admin queries of both mongostore.Store and outbox.Store. The methods are documented on
@@ -33,6 +35,9 @@ type ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, I
 	CountPurgeable(ctx context.Context, opts PurgeOptions) (int64, error)
 	ExtendClaimTimeout()
 	ExtendNextClaimTimeout()
+	ResetBatchers(cfg batch.Config)
+	SetInsertBatcher(g *batch.Group[bson.Raw, bool])
+	QueuedCalls() int
 	PauseAfterRestore(ctx context.Context, id string) (bool, error)
 	ResumeAfterRestore(ctx context.Context, id string) (bool, error)
 }

@@ -1,5 +1,5 @@
 // Development tools. They are in a module of their own so that users never see them.
-module github.com/execstore/mongostore/tools
+module github.com/execstore/mongostore/scripts/tools
 
 go 1.25.0
 

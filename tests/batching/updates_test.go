@@ -1,4 +1,4 @@
-package mongostore
+package batching
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
@@ -25,7 +26,7 @@ import (
 func (c *batchFixture) timeOutSharedCommand(id string) {
 	c.t.Helper()
 	require.NoError(c.t, (<-c.first).err)
-	require.Eventually(c.t, func() bool { return c.store.updateBatcher.QueueLen() == 0 }, mongotest.Timeout, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.admin.QueuedCalls() == 0 }, mongotest.Timeout, time.Millisecond)
 	var read atomic.Bool
 	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command == "find" && bytes.Contains(m.Request, []byte(id)) {
@@ -41,21 +42,24 @@ func (c *batchFixture) timeOutSharedCommand(id string) {
 func TestQueuedCommitsShareOneCommand(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
 		c := newBatchFixture(t, server, "update", noTimeouts)
-		spawn := Changes{Spawns: []Spawn{{ChildID: "c"}}}
+		spawn := mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c"}}}
 		stale, gone, null, damaged := c.create("stale"), c.create("gone"), c.create("null"), c.create("damaged")
 		ahead := *stale
-		_, err := c.direct.Commit(t.Context(), &ahead, Changes{})
+		_, err := c.direct.Commit(t.Context(), &ahead, mongostore.Changes{})
 		require.NoError(t, err)
 		require.NoError(t, c.direct.Delete(t.Context(), "gone", 1))
 		for id, container := range map[string]any{"null": nil, "damaged": 5} {
-			_, err = c.direct.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("spawns", container)))
+			_, err = c.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("spawns", container)))
 			require.NoError(t, err)
 		}
 		waiting := map[string]<-chan commitReturn{}
 		for i, one := range []struct {
 			run *plainExecution
-			ch  Changes
-		}{{c.create("a"), Changes{}}, {stale, Changes{}}, {gone, Changes{}}, {c.create("seen"), Changes{Processed: "before"}}, {null, spawn}, {damaged, spawn}, {c.create("z"), spawn}} {
+			ch  mongostore.Changes
+		}{
+			{c.create("a"), mongostore.Changes{}}, {stale, mongostore.Changes{}}, {gone, mongostore.Changes{}},
+			{c.create("seen"), mongostore.Changes{Processed: "before"}}, {null, spawn}, {damaged, spawn}, {c.create("z"), spawn},
+		} {
 			waiting[one.run.ID] = c.startCommit(t.Context(), one.run, one.ch, i+1)
 		}
 		before := c.proxy.Seen("update")
@@ -68,12 +72,12 @@ func TestQueuedCommitsShareOneCommand(t *testing.T) {
 			require.EqualValues(t, 2, got.res.Version, id)
 			require.Equal(t, id == "seen", got.res.Deduplicated, id)
 		}
-		var conflict *ConflictError
+		var conflict *mongostore.ConflictError
 		require.ErrorAs(t, (<-waiting["stale"]).err, &conflict)
-		require.Equal(t, ConflictError{ExecutionID: "stale", Expected: 1, Actual: 2}, *conflict)
-		require.ErrorIs(t, (<-waiting["gone"]).err, ErrNotFound)
-		require.ErrorIs(t, (<-waiting["damaged"]).err, ErrDamaged)
-		n, err := c.direct.executions.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: "gone"}})
+		require.Equal(t, mongostore.ConflictError{ExecutionID: "stale", Expected: 1, Actual: 2}, *conflict)
+		require.ErrorIs(t, (<-waiting["gone"]).err, mongostore.ErrNotFound)
+		require.ErrorIs(t, (<-waiting["damaged"]).err, mongostore.ErrDamaged)
+		n, err := c.executions.CountDocuments(t.Context(), bson.D{{Key: "_id", Value: "gone"}})
 		require.NoError(t, err)
 		require.Zero(t, n, "a deleted execution is not recreated")
 		// Expect one shared update, a resend of "seen", both rejected updates sent alone, and the repair and
@@ -87,7 +91,7 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 		c := newBatchFixture(t, server, "update", noTimeouts)
 		var all []<-chan commitReturn
 		for i := range 5 {
-			all = append(all, c.startCommit(t.Context(), c.create(fmt.Sprint("o-", i)), Changes{Emits: []Emit{{}}}, i+1))
+			all = append(all, c.startCommit(t.Context(), c.create(fmt.Sprint("o-", i)), mongostore.Changes{Emits: []mongostore.Emit{{}}}, i+1))
 		}
 		c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 			if updates, _ := m.Request.Lookup("updates").ArrayOK(); m.Command == "update" && len(updates) > 0 {
@@ -116,8 +120,8 @@ func TestGroupCommitResolvesLostReply(t *testing.T) {
 func TestRetryOfSharedUpdateConfirmsOverwrittenCommits(t *testing.T) {
 	t.Parallel()
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts, options.Client().SetRetryWrites(true))
-	overwritten := c.startCommit(t.Context(), c.create("overwritten"), Changes{}, 1)
-	deleted := c.startCommit(t.Context(), c.create("deleted"), Changes{}, 2)
+	overwritten := c.startCommit(t.Context(), c.create("overwritten"), mongostore.Changes{}, 1)
+	deleted := c.startCommit(t.Context(), c.create("deleted"), mongostore.Changes{}, 2)
 	applied, loseReply := make(chan bson.Raw, 1), make(chan struct{})
 	c.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
 		if m.Command != "update" || m.N != 2 {
@@ -146,11 +150,11 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	c := newBatchFixture(t, server, "update", noTimeouts, options.Client().SetRetryWrites(true).SetAppName("retrying"))
 	const overQuota = 8000
 	stale := c.create("stale")
-	_, err := c.direct.Commit(t.Context(), c.load("stale"), Changes{})
+	_, err := c.direct.Commit(t.Context(), c.load("stale"), mongostore.Changes{})
 	require.NoError(t, err)
 	results := map[string]<-chan commitReturn{}
 	for i, run := range []*plainExecution{c.create("applied"), c.create("overwritten"), c.create("deleted"), stale} {
-		results[run.ID] = c.startCommit(t.Context(), run, Changes{}, i+1)
+		results[run.ID] = c.startCommit(t.Context(), run, mongostore.Changes{}, i+1)
 	}
 	applied, loseReply := make(chan struct{}), make(chan struct{})
 	var batchWasRejected atomic.Bool
@@ -172,17 +176,17 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 	<-applied
 	c.overwriteCommitID("overwritten")
 	require.NoError(t, c.direct.Delete(t.Context(), "deleted", 2))
-	mongotest.FailCommand(t, c.direct.client, mongotest.FailPoint{
+	mongotest.FailCommand(t, c.executions.Database().Client(), mongotest.FailPoint{
 		Commands: []string{"update"}, AppName: "retrying", Times: 1, ErrorCode: overQuota, ErrorLabels: []string{},
 	})
 	close(loseReply)
 
 	require.NoError(t, (<-results["applied"]).err)
-	require.ErrorIs(t, (<-results["stale"]).err, ErrConflict)
+	require.ErrorIs(t, (<-results["stale"]).err, mongostore.ErrConflict)
 	for _, id := range []string{"overwritten", "deleted"} {
 		err := (<-results[id]).err
-		require.ErrorIs(t, err, ErrUnknownOutcome, id)
-		require.NotErrorIs(t, err, ErrConflict, id)
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, id)
+		require.NotErrorIs(t, err, mongostore.ErrConflict, id)
 	}
 	require.True(t, batchWasRejected.Load())
 }
@@ -191,10 +195,10 @@ func TestRejectedRetryOfSharedUpdateIsNotAConflict(t *testing.T) {
 func (c *batchFixture) createLocked(id string) (run *plainExecution, unlock func()) {
 	c.t.Helper()
 	run = c.create(id)
-	session, err := c.direct.client.StartSession()
+	session, err := c.executions.Database().Client().StartSession()
 	require.NoError(c.t, err)
 	require.NoError(c.t, session.StartTransaction())
-	_, err = c.direct.executions.UpdateByID(mongo.NewSessionContext(c.t.Context(), session), id, rawbson.Op("$set", rawbson.Op("mine", 1)))
+	_, err = c.executions.UpdateByID(mongo.NewSessionContext(c.t.Context(), session), id, rawbson.Op("$set", rawbson.Op("mine", 1)))
 	require.NoError(c.t, err)
 	return run, func() {
 		require.NoError(c.t, session.AbortTransaction(c.t.Context()))
@@ -206,7 +210,8 @@ func (c *batchFixture) createLocked(id string) (run *plainExecution, unlock func
 func (c *batchFixture) awaitApplied(id string) *plainExecution {
 	c.t.Helper()
 	var run plainExecution
-	require.Eventually(c.t, func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }, mongotest.Timeout, time.Millisecond)
+	isApplied := func() bool { return c.direct.Load(c.t.Context(), id, &run) == nil && run.Version == 2 }
+	require.Eventually(c.t, isApplied, mongotest.Timeout, time.Millisecond)
 	return &run
 }
 
@@ -216,7 +221,7 @@ func (c *batchFixture) overwriteCommitID(id string) {
 	c.t.Helper()
 	run := c.awaitApplied(id)
 	for range document.CommitSlots + 1 {
-		_, err := c.direct.Commit(c.t.Context(), run, Changes{})
+		_, err := c.direct.Commit(c.t.Context(), run, mongostore.Changes{})
 		require.NoError(c.t, err)
 	}
 }
@@ -226,10 +231,10 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	t.Parallel()
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 	locked, unlock := c.createLocked("locked")
-	emit := Changes{Emits: []Emit{{}}}
+	emit := mongostore.Changes{Emits: []mongostore.Emit{{}}}
 	for id, container := range map[string]any{"o-0": nil, "damaged": 5} {
 		c.create(id)
-		_, err := c.direct.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("outbox", container)))
+		_, err := c.executions.UpdateByID(t.Context(), id, rawbson.Op("$set", rawbson.Op("outbox", container)))
 		require.NoError(t, err)
 	}
 	sharing := []*plainExecution{c.load("o-0"), c.create("o-1"), c.create("o-2"), c.load("damaged")}
@@ -247,8 +252,8 @@ func TestBlockedGroupCommitIsResentIndividually(t *testing.T) {
 	require.Empty(t, waits)
 	unlock()
 	err := (<-damaged).err // the late reply must not override this error
-	require.ErrorIs(t, err, ErrDamaged)
-	require.NotErrorIs(t, err, ErrUnknownOutcome)
+	require.ErrorIs(t, err, mongostore.ErrDamaged)
+	require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	require.NoError(t, (<-waits).err)
 	require.NoError(t, c.store.Close(t.Context()))
 	for _, id := range []string{"locked", "o-0", "o-1", "o-2"} {
@@ -271,7 +276,7 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 		"it was recreated": func(t *testing.T, c *batchFixture, id string) {
 			c.awaitApplied(id)
 			require.NoError(t, c.direct.Delete(t.Context(), id, 2))
-			_, err := c.direct.Commit(t.Context(), c.create(id), Changes{})
+			_, err := c.direct.Commit(t.Context(), c.create(id), mongostore.Changes{})
 			require.NoError(t, err)
 		},
 	} {
@@ -279,8 +284,8 @@ func TestLateReplyConfirmsCommit(t *testing.T) {
 			t.Parallel()
 			c := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 			locked, unlock := c.createLocked("locked")
-			ours := c.startCommit(t.Context(), c.create("ours"), Changes{}, 1)
-			waits := c.startCommit(t.Context(), locked, Changes{}, 2)
+			ours := c.startCommit(t.Context(), c.create("ours"), mongostore.Changes{}, 1)
+			waits := c.startCommit(t.Context(), locked, mongostore.Changes{}, 2)
 			close(c.held)
 			meanwhile(t, c, "ours")
 			c.timeOutSharedCommand("ours")
@@ -303,7 +308,7 @@ func TestLateReplyProvesConflict(t *testing.T) {
 		"others have committed": {func(t *testing.T, c *batchFixture, id string) {
 			run := c.load(id)
 			for range document.CommitSlots + 1 {
-				_, err := c.direct.Commit(t.Context(), run, Changes{})
+				_, err := c.direct.Commit(t.Context(), run, mongostore.Changes{})
 				require.NoError(t, err)
 			}
 		}, 2 + document.CommitSlots},
@@ -316,16 +321,16 @@ func TestLateReplyProvesConflict(t *testing.T) {
 			group := newBatchFixture(t, mongotest.ReplicaSet(t), "update", noTimeouts)
 			locked, unlock := group.createLocked("locked")
 			run := group.create("ours")
-			waits := group.startCommit(t.Context(), locked, Changes{}, 1)
-			ours := group.startCommit(t.Context(), run, Changes{}, 2)
+			waits := group.startCommit(t.Context(), locked, mongostore.Changes{}, 1)
+			ours := group.startCommit(t.Context(), run, mongostore.Changes{}, 2)
 			c.meanwhile(t, group, "ours")
 			close(group.held)
 			group.timeOutSharedCommand("ours")
 			unlock()
-			want := &ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
+			want := &mongostore.ConflictError{ExecutionID: "ours", Expected: 1, Actual: c.actual}
 			require.Equal(t, want, (<-ours).err)
 			require.NoError(t, (<-waits).err)
-			_, err := group.store.Commit(t.Context(), run, Changes{})
+			_, err := group.store.Commit(t.Context(), run, mongostore.Changes{})
 			require.Equal(t, want, err, "a repeated commit conflicts too")
 		})
 	}
@@ -337,11 +342,11 @@ func TestUpdateWithoutCommitIDIsNotGrouped(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
 		c := newBatchFixture(t, server, "update", noTimeouts)
 		c.create("o")
-		_, err := c.direct.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
+		_, err := c.executions.UpdateByID(t.Context(), "o", rawbson.Op("$unset", rawbson.Op("commits", "")))
 		require.NoError(t, err, "remove the commit IDs, as in a harel document")
 		ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer cancel()
-		_, err = c.store.Commit(ctx, c.load("o"), Changes{})
+		_, err = c.store.Commit(ctx, c.load("o"), mongostore.Changes{})
 		require.NoError(t, err, "the commit does not wait for a free slot")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
@@ -354,12 +359,12 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 		c := newBatchFixture(t, server, "update", batch.Config{SlotTimeout: time.Nanosecond, MinBatchTimeout: time.Minute})
 		run := c.create("o")
 		for range 3 {
-			_, err := c.store.Commit(t.Context(), run, Changes{})
+			_, err := c.store.Commit(t.Context(), run, mongostore.Changes{})
 			require.NoError(t, err, "while the first commit is in flight")
 		}
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
-		require.Zero(t, c.store.updateBatcher.QueueLen())
+		require.Zero(t, c.admin.QueuedCalls())
 	})
 }
 
@@ -367,7 +372,7 @@ func TestSlowCommandFreesItsSlot(t *testing.T) {
 func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
 		c := newBatchFixture(t, server, "update", batch.Config{SlotTimeout: 200 * time.Millisecond, MinBatchTimeout: time.Hour})
-		queued := c.startCommit(t.Context(), c.create("o"), Changes{}, 0)
+		queued := c.startCommit(t.Context(), c.create("o"), mongostore.Changes{}, 0)
 		require.NoError(t, (<-queued).err, "while the first commit is in flight")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
@@ -377,7 +382,7 @@ func TestQueuedCommitProceedsAfterTimeout(t *testing.T) {
 func TestCloseWaitsForQueuedCommits(t *testing.T) {
 	onBothTopologies(t, func(t *testing.T, server *mongotest.Server) {
 		c := newBatchFixture(t, server, "update", noTimeouts)
-		waits := c.startCommit(t.Context(), c.create("o"), Changes{}, 1)
+		waits := c.startCommit(t.Context(), c.create("o"), mongostore.Changes{}, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		require.ErrorIs(t, c.store.Close(ctx), context.DeadlineExceeded)
@@ -393,11 +398,11 @@ func TestCancelledQueuedCommitIsNotSent(t *testing.T) {
 		c := newBatchFixture(t, server, "update", noTimeouts)
 		ctx, cancel := context.WithCancel(t.Context())
 		run := c.create("cancelled")
-		got := c.startCommit(ctx, run, Changes{}, 1)
+		got := c.startCommit(ctx, run, mongostore.Changes{}, 1)
 		cancel()
 		err := (<-got).err
 		require.ErrorIs(t, err, context.Canceled)
-		require.NotErrorIs(t, err, ErrUnknownOutcome)
+		require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 		require.NoError(t, c.store.Close(t.Context()))

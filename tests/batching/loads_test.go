@@ -1,4 +1,4 @@
-package mongostore
+package batching
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
@@ -39,7 +40,7 @@ func (c *batchFixture) createNoted(id, note string, processed ...string) *notedE
 	c.t.Helper()
 	run := newNoted(id, note)
 	for _, eventID := range append([]string{""}, processed...) {
-		_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: eventID})
+		_, err := c.direct.Commit(c.t.Context(), run, mongostore.Changes{Processed: eventID})
 		require.NoError(c.t, err)
 	}
 	return run
@@ -51,9 +52,9 @@ func TestQueuedLoadsShareOneCommand(t *testing.T) {
 		for id, processed := range map[string][]string{"a": nil, "$b": {"$e"}, "c": {"e1", "e2"}, "d": {"e1"}, "damaged": nil, "no list": nil} {
 			c.createNoted(id, id, processed...)
 		}
-		_, err := c.direct.executions.UpdateByID(t.Context(), "damaged", rawbson.Op("$set", rawbson.Op("version", "x")))
+		_, err := c.executions.UpdateByID(t.Context(), "damaged", rawbson.Op("$set", rawbson.Op("version", "x")))
 		require.NoError(t, err)
-		_, err = c.direct.executions.UpdateByID(t.Context(), "no list", rawbson.Op("$set", rawbson.Op("processed", "e1")))
+		_, err = c.executions.UpdateByID(t.Context(), "no list", rawbson.Op("$set", rawbson.Op("processed", "e1")))
 		require.NoError(t, err)
 		require.NoError(t, c.direct.AppendTrace(t.Context(), "traced", bson.D{{Key: "a", Value: 1}}))
 		loads := []struct {
@@ -63,7 +64,8 @@ func TestQueuedLoadsShareOneCommand(t *testing.T) {
 		}{
 			{id: "a"}, {id: "a"}, {id: "a", eventID: "e1"}, {id: "$b", eventID: "$e", seen: true}, {id: "c"}, {id: "c", eventID: "e1", seen: true},
 			{id: "c", eventID: "e2", seen: true}, {id: "d", eventID: "e2"}, {id: "no list", eventID: "e1"},
-			{id: "missing", err: ErrNotFound}, {id: "missing", eventID: "e1", err: ErrNotFound}, {id: "traced", err: ErrNotFound}, {id: "damaged", err: ErrDamaged},
+			{id: "missing", err: mongostore.ErrNotFound}, {id: "missing", eventID: "e1", err: mongostore.ErrNotFound},
+			{id: "traced", err: mongostore.ErrNotFound}, {id: "damaged", err: mongostore.ErrDamaged},
 		}
 		var started []<-chan loadReturn
 		for i, l := range loads {
@@ -91,7 +93,7 @@ func TestLoadSeesCommitAcknowledgedDuringAnotherRead(t *testing.T) {
 		close(c.held)
 		<-reached
 		run.Note = "new"
-		_, err := c.store.Commit(t.Context(), run, Changes{})
+		_, err := c.store.Commit(t.Context(), run, mongostore.Changes{})
 		require.NoError(t, err)
 		late := c.startLoad(t.Context(), "o", "", 1)
 		release()
@@ -104,12 +106,12 @@ func TestLoadInSessionIsNotBatched(t *testing.T) {
 	t.Parallel()
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "find", noTimeouts)
 	defer close(c.held)
-	session, err := c.store.client.StartSession()
+	session, err := c.admin.Database().Client().StartSession()
 	require.NoError(t, err)
 	defer session.EndSession(t.Context())
 	require.NoError(t, session.StartTransaction())
 	ctx := mongo.NewSessionContext(t.Context(), session)
-	_, err = c.store.Commit(ctx, newNoted("o", "uncommitted"), Changes{})
+	_, err = c.store.Commit(ctx, newNoted("o", "uncommitted"), mongostore.Changes{})
 	require.NoError(t, err)
 	require.Equal(t, "uncommitted", (<-c.startLoad(ctx, "o", "", 0)).run.Note)
 }
@@ -131,12 +133,12 @@ func TestBatchedLoadSurvivesOtherCallersAndLostReplies(t *testing.T) {
 			queued, cancelQueued := context.WithCancel(t.Context())
 			first, other, last := c.startLoad(inFlight, "o", "", 1), c.startLoad(t.Context(), "o", "", 2), c.startLoad(queued, "o", "", 3)
 			cancelQueued()
-			require.EqualError(t, (<-last).err, wrapDriverError("load", "o", context.Canceled).Error())
+			require.EqualError(t, (<-last).err, `mongostore: load "o": context canceled`)
 			reached, release := holdSharedCommand(c.proxy.OnReply, "find")
 			close(c.held)
 			<-reached
 			cancelInFlight()
-			require.EqualError(t, (<-first).err, wrapDriverError("load", "o", context.Canceled).Error())
+			require.EqualError(t, (<-first).err, `mongostore: load "o": context canceled`)
 			disturb(c, release)
 			got := <-other
 			require.NoError(t, got.err)
@@ -161,7 +163,7 @@ func TestBatchedLoadsOfLargeExecutions(t *testing.T) {
 		require.NoError(t, got.err)
 		require.Len(t, got.run.Note, size)
 	}
-	require.ErrorIs(t, (<-missing).err, ErrNotFound)
+	require.ErrorIs(t, (<-missing).err, mongostore.ErrNotFound)
 	require.Zero(t, c.proxy.Seen("getMore"))
 }
 
@@ -172,7 +174,7 @@ func TestBatchedLoadExaminesOnlyItsDocuments(t *testing.T) {
 	for i := range others {
 		others[i] = rawbson.Op("_id", fmt.Sprint("o-", i))
 	}
-	_, err := c.direct.executions.InsertMany(t.Context(), others)
+	_, err := c.executions.InsertMany(t.Context(), others)
 	require.NoError(t, err)
 	a, b := c.startLoad(t.Context(), "o-1", "e", 1), c.startLoad(t.Context(), "o-499", "", 2)
 	sent := make(chan bson.Raw, 1)
@@ -183,7 +185,8 @@ func TestBatchedLoadExaminesOnlyItsDocuments(t *testing.T) {
 	for _, field := range []string{"find", "filter", "projection", "hint"} {
 		find = append(find, bson.E{Key: field, Value: request.Lookup(field)})
 	}
-	plan, err := c.direct.executions.Database().RunCommand(t.Context(), bson.D{{Key: "explain", Value: find}, {Key: "verbosity", Value: "executionStats"}}).Raw()
+	explain := bson.D{{Key: "explain", Value: find}, {Key: "verbosity", Value: "executionStats"}}
+	plan, err := c.executions.Database().RunCommand(t.Context(), explain).Raw()
 	require.NoError(t, err)
 	require.EqualValues(t, 2, plan.Lookup("executionStats", "totalDocsExamined").AsInt64())
 	require.LessOrEqual(t, plan.Lookup("executionStats", "totalKeysExamined").AsInt64(), int64(4))

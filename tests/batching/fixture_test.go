@@ -1,4 +1,5 @@
-package mongostore
+// Package batching tests calls that share one command. A proxy holds back one call, so that the others queue behind it.
+package batching
 
 import (
 	"context"
@@ -6,25 +7,34 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
+type plainExecution struct{ mongostore.Header }
+
 // batchFixture is a store whose calls queue behind one that the proxy holds back, and then share one command.
 type batchFixture struct {
-	t      *testing.T
-	store  *Store
-	direct *Store // bypasses the proxy, to act as another writer
-	proxy  *mongotest.Proxy
-	held   chan struct{} // close it to release the first call
-	first  <-chan commitReturn
-	timers chan *time.Timer // timeouts of the shared commands
+	t          *testing.T
+	store      *mongostore.Store
+	direct     *mongostore.Store // bypasses the proxy, to act as another writer
+	admin      *admin.Executions // of store
+	executions *mongo.Collection // bypasses the proxy
+	proxy      *mongotest.Proxy
+	held       chan struct{} // close it to release the first call
+	first      <-chan commitReturn
+	timers     chan *time.Timer // timeouts of the shared commands
 }
 
 type commitReturn struct {
-	res CommitResult
+	res mongostore.CommitResult
 	err error
 }
 
@@ -33,15 +43,18 @@ var noTimeouts = batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: time.Hour
 
 // newBatchFixture blocks the store with one "update", "insert" or "find" command in flight, so that later
 // calls of that kind are batched per cfg.
-func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg batch.Config, opts ...*options.ClientOptions) *batchFixture {
+func newBatchFixture(
+	t *testing.T, server *mongotest.Server, command string, cfg batch.Config, opts ...*options.ClientOptions,
+) *batchFixture {
 	t.Helper()
 	client, database := server.Database(t)
 	c := &batchFixture{t: t, proxy: mongotest.NewProxy(t, server.Addr(t)), held: make(chan struct{})}
 	var err error
-	c.direct, err = New(client, Config{Database: database, OpTimeout: mongotest.Timeout})
+	c.direct, err = mongostore.New(client, mongostore.Config{Database: database, OpTimeout: mongotest.Timeout})
 	require.NoError(t, err)
 	opts = append([]*options.ClientOptions{mongotest.Through(c.proxy), options.Client().SetRetryWrites(false)}, opts...)
-	c.store, err = New(server.Client(t, opts...), Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout})
+	storeConfig := mongostore.Config{Database: database, OpTimeout: time.Hour, OutcomeTimeout: mongotest.Timeout}
+	c.store, err = mongostore.New(server.Client(t, opts...), storeConfig)
 	require.NoError(t, err)
 	cfg.MaxInFlight = 1
 	c.timers = make(chan *time.Timer, 1000)
@@ -50,7 +63,8 @@ func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg
 		c.timers <- timer
 		return timer
 	}
-	c.store.initBatchers(cfg)
+	c.admin, c.executions = admin.ForStore(c.store), client.Database(database).Collection("executions")
+	c.admin.ResetBatchers(cfg)
 	first, seen := c.create("first"), make(chan struct{})
 	hold := mongotest.Once(mongotest.Hold(c.held), command)
 	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -62,9 +76,9 @@ func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg
 	})
 	switch command {
 	case "update":
-		c.first = c.startCommit(t.Context(), first, Changes{}, 0)
+		c.first = c.startCommit(t.Context(), first, mongostore.Changes{}, 0)
 	case "insert":
-		c.first = c.startCommit(t.Context(), &plainExecution{Header{ID: "first insert"}}, Changes{}, 0)
+		c.first = c.startCommit(t.Context(), &plainExecution{mongostore.Header{ID: "first insert"}}, mongostore.Changes{}, 0)
 	case "find":
 		c.first = startCall(c, 0, func() commitReturn { return commitReturn{err: c.store.Load(t.Context(), "first", first)} })
 	}
@@ -74,8 +88,8 @@ func newBatchFixture(t *testing.T, server *mongotest.Server, command string, cfg
 
 func (c *batchFixture) create(id string) *plainExecution {
 	c.t.Helper()
-	run := &plainExecution{Header{ID: id}}
-	_, err := c.direct.Commit(c.t.Context(), run, Changes{Processed: "before"})
+	run := &plainExecution{mongostore.Header{ID: id}}
+	_, err := c.direct.Commit(c.t.Context(), run, mongostore.Changes{Processed: "before"})
 	require.NoError(c.t, err)
 	return run
 }
@@ -90,15 +104,13 @@ func (c *batchFixture) load(id string) *plainExecution {
 // startCall runs call in a goroutine, and returns once at least waiting calls are queued.
 func startCall[T any](c *batchFixture, waiting int, call func() T) <-chan T {
 	c.t.Helper()
-	got, s := make(chan T, 1), c.store
+	got := make(chan T, 1)
 	go func() { got <- call() }()
-	require.Eventually(c.t, func() bool {
-		return s.updateBatcher.QueueLen()+s.insertBatcher.QueueLen()+s.loadBatcher.QueueLen() >= waiting
-	}, mongotest.Timeout, time.Millisecond)
+	require.Eventually(c.t, func() bool { return c.admin.QueuedCalls() >= waiting }, mongotest.Timeout, time.Millisecond)
 	return got
 }
 
-func (c *batchFixture) startCommit(ctx context.Context, run Execution, ch Changes, waiting int) <-chan commitReturn {
+func (c *batchFixture) startCommit(ctx context.Context, run mongostore.Execution, ch mongostore.Changes, waiting int) <-chan commitReturn {
 	c.t.Helper()
 	return startCall(c, waiting, func() commitReturn {
 		res, err := c.store.Commit(ctx, run, ch)
@@ -126,7 +138,8 @@ func holdSharedCommand(setHook func(mongotest.Hook), command string) (reached <-
 
 func onBothTopologies(t *testing.T, test func(t *testing.T, server *mongotest.Server)) {
 	t.Parallel()
-	for name, server := range map[string]func(testing.TB) *mongotest.Server{"standalone": mongotest.Standalone, "replica set": mongotest.ReplicaSet} {
+	servers := map[string]func(testing.TB) *mongotest.Server{"standalone": mongotest.Standalone, "replica set": mongotest.ReplicaSet}
+	for name, server := range servers {
 		t.Run(name, func(t *testing.T) { t.Parallel(); test(t, server(t)) })
 	}
 }

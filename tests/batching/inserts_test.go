@@ -1,4 +1,4 @@
-package mongostore
+package batching
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
@@ -23,13 +24,15 @@ import (
 )
 
 type notedExecution struct {
-	Header
+	mongostore.Header
 	Note string `json:"note"`
 }
 
-func newNoted(id, note string) *notedExecution { return &notedExecution{Header{ID: id}, note} }
+func newNoted(id, note string) *notedExecution {
+	return &notedExecution{mongostore.Header{ID: id}, note}
+}
 
-var oneEvent = Changes{Emits: []Emit{{Event: 1}}}
+var oneEvent = mongostore.Changes{Emits: []mongostore.Emit{{Event: 1}}}
 
 // requireCreatedOnce checks that a first commit with oneEvent succeeded and is stored as it was reported.
 func (c *batchFixture) requireCreatedOnce(id string, got commitReturn) {
@@ -56,22 +59,23 @@ func TestQueuedFirstCommitsShareOneCommand(t *testing.T) {
 		cancel()
 		err := (<-cancelled).err
 		require.ErrorIs(t, err, context.Canceled)
-		require.NotErrorIs(t, err, ErrUnknownOutcome)
-		_, err = c.store.Commit(t.Context(), newNoted("oversized", strings.Repeat("x", maxDocumentBytes)), oneEvent)
-		require.ErrorIs(t, err, ErrTooLarge)
+		require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		_, err = c.store.Commit(t.Context(), newNoted("oversized", strings.Repeat("x", 16<<20)), oneEvent)
+		require.ErrorIs(t, err, mongostore.ErrTooLarge)
+		const maxBatchedCommitBytes = 64 << 10
 		c.requireCreatedOnce("large", <-c.startCommit(t.Context(), newNoted("large", strings.Repeat("x", maxBatchedCommitBytes)), oneEvent, 0))
 
 		before := c.proxy.Seen("insert")
 		close(c.held)
 		require.NoError(t, (<-c.first).err)
 		c.requireCreatedOnce("a", <-got[0])
-		require.ErrorIs(t, (<-got[1]).err, ErrExists)
+		require.ErrorIs(t, (<-got[1]).err, mongostore.ErrExists)
 		c.requireCreatedOnce("twice", <-got[2])
-		require.ErrorIs(t, (<-got[3]).err, ErrExists)
+		require.ErrorIs(t, (<-got[3]).err, mongostore.ErrExists)
 		c.requireCreatedOnce("traced", <-got[4])
 		c.requireCreatedOnce("z", <-got[5])
 		require.Equal(t, 1, c.proxy.Seen("insert")-before)
-		require.ErrorIs(t, c.direct.Load(t.Context(), "cancelled", &notedExecution{}), ErrNotFound)
+		require.ErrorIs(t, c.direct.Load(t.Context(), "cancelled", &notedExecution{}), mongostore.ErrNotFound)
 	})
 }
 
@@ -81,12 +85,12 @@ func TestRejectedInsertAffectsNoOtherCommit(t *testing.T) {
 		c := newBatchFixture(t, server, "insert", noTimeouts)
 		const codeValidationFailed = 121
 		validator := bson.D{{Key: "collMod", Value: "executions"}, {Key: "validator", Value: rawbson.Op("_id", rawbson.Op("$ne", "invalid"))}}
-		require.NoError(t, c.direct.executions.Database().RunCommand(t.Context(), validator).Err())
+		require.NoError(t, c.executions.Database().RunCommand(t.Context(), validator).Err())
 		unique := options.Index().SetUnique(true).SetPartialFilterExpression(rawbson.Op("status", "UNIQUE"))
-		_, err := c.direct.executions.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: rawbson.Op("status", 1), Options: unique})
+		_, err := c.executions.Indexes().CreateOne(t.Context(), mongo.IndexModel{Keys: rawbson.Op("status", 1), Options: unique})
 		require.NoError(t, err)
 		var got []<-chan commitReturn
-		for i, h := range []Header{{ID: "a", Status: "UNIQUE"}, {ID: "invalid"}, {ID: "same status", Status: "UNIQUE"}, {ID: "z"}} {
+		for i, h := range []mongostore.Header{{ID: "a", Status: "UNIQUE"}, {ID: "invalid"}, {ID: "same status", Status: "UNIQUE"}, {ID: "z"}} {
 			got = append(got, c.startCommit(t.Context(), &plainExecution{h}, oneEvent, i+1))
 		}
 		close(c.held)
@@ -97,7 +101,7 @@ func TestRejectedInsertAffectsNoOtherCommit(t *testing.T) {
 		require.True(t, rejected.HasErrorCode(codeValidationFailed))
 		err = (<-got[2]).err
 		require.True(t, mongo.IsDuplicateKeyError(err), "%v", err)
-		require.NotErrorIs(t, err, ErrExists)
+		require.NotErrorIs(t, err, mongostore.ErrExists)
 		c.requireCreatedOnce("z", <-got[3])
 	})
 }
@@ -125,7 +129,7 @@ func TestBatchedInsertsResolveLostMessage(t *testing.T) {
 				for i, one := range got {
 					c.requireCreatedOnce(fmt.Sprint("o-", i), <-one)
 				}
-				require.ErrorIs(t, (<-exists).err, ErrExists)
+				require.ErrorIs(t, (<-exists).err, mongostore.ErrExists)
 				require.Equal(t, 1, c.proxy.Requests().Cut+c.proxy.Replies().Cut)
 			})
 		})
@@ -156,10 +160,10 @@ func TestCancelledCommitWaitsForItsBatchedInsert(t *testing.T) {
 // insertInTransaction locks an ID by creating its execution in a transaction, which abort ends.
 func (c *batchFixture) insertInTransaction(id string) (abort func()) {
 	c.t.Helper()
-	session, err := c.direct.client.StartSession()
+	session, err := c.executions.Database().Client().StartSession()
 	require.NoError(c.t, err)
 	require.NoError(c.t, session.StartTransaction())
-	_, err = c.direct.Commit(mongo.NewSessionContext(c.t.Context(), session), newNoted(id, ""), Changes{})
+	_, err = c.direct.Commit(mongo.NewSessionContext(c.t.Context(), session), newNoted(id, ""), mongostore.Changes{})
 	require.NoError(c.t, err)
 	return func() { session.EndSession(c.t.Context()) }
 }
@@ -187,8 +191,8 @@ func TestBlockedInsertsAreInterrupted(t *testing.T) {
 	close(deleted)
 
 	c.requireCreatedOnce("before", <-got["before"])
-	require.ErrorIs(t, (<-got["exists"]).err, ErrExists)
-	require.ErrorIs(t, (<-got["deleted"]).err, ErrUnknownOutcome)
+	require.ErrorIs(t, (<-got["exists"]).err, mongostore.ErrExists)
+	require.ErrorIs(t, (<-got["deleted"]).err, mongostore.ErrUnknownOutcome)
 	c.requireCreatedOnce("after", <-got["after"])
 	require.NoError(t, c.direct.Delete(t.Context(), "after", 1))
 	require.Empty(t, got["locked"], "the lock is still held")
@@ -196,7 +200,7 @@ func TestBlockedInsertsAreInterrupted(t *testing.T) {
 	c.requireCreatedOnce("locked", <-got["locked"])
 	require.NoError(t, c.store.Close(t.Context()))
 	for _, id := range []string{"deleted", "after"} {
-		require.ErrorIs(t, c.direct.Load(t.Context(), id, &notedExecution{}), ErrNotFound, "%s is not recreated", id)
+		require.ErrorIs(t, c.direct.Load(t.Context(), id, &notedExecution{}), mongostore.ErrNotFound, "%s is not recreated", id)
 	}
 }
 
@@ -207,11 +211,12 @@ func TestUnsentBatchIsNotAnUnknownOutcome(t *testing.T) {
 	close(c.held)
 	require.NoError(t, (<-c.first).err)
 	unsent := unsentInserts{started: make(chan struct{}, 2), release: make(chan struct{})}
-	c.store.insertBatcher = batch.New(unsent, batch.Config{WithTimeout: context.WithCancel, MaxInFlight: 1, SlotTimeout: time.Hour, MinBatchTimeout: time.Hour})
-	blocking := c.startCommit(t.Context(), newNoted("blocking", ""), Changes{}, 0)
+	cfg := batch.Config{WithTimeout: context.WithCancel, MaxInFlight: 1, SlotTimeout: time.Hour, MinBatchTimeout: time.Hour}
+	c.admin.SetInsertBatcher(batch.New(unsent, cfg))
+	blocking := c.startCommit(t.Context(), newNoted("blocking", ""), mongostore.Changes{}, 0)
 	<-unsent.started
 	ctx, cancel := context.WithCancel(t.Context())
-	a, b := c.startCommit(ctx, newNoted("a", ""), Changes{}, 1), c.startCommit(ctx, newNoted("b", ""), Changes{}, 2)
+	a, b := c.startCommit(ctx, newNoted("a", ""), mongostore.Changes{}, 1), c.startCommit(ctx, newNoted("b", ""), mongostore.Changes{}, 2)
 	unsent.release <- struct{}{}
 	<-blocking
 	<-unsent.started
@@ -220,7 +225,7 @@ func TestUnsentBatchIsNotAnUnknownOutcome(t *testing.T) {
 	close(unsent.release)
 	for _, got := range []commitReturn{<-a, <-b} {
 		require.ErrorIs(t, got.err, mongox.ErrNotSent)
-		require.NotErrorIs(t, got.err, ErrUnknownOutcome)
+		require.NotErrorIs(t, got.err, mongostore.ErrUnknownOutcome)
 	}
 }
 
@@ -249,7 +254,8 @@ func TestLockOnInsertedDocumentIsNotWhereBatchStopped(t *testing.T) {
 	t.Parallel()
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "insert", batch.Config{SlotTimeout: time.Hour, MinBatchTimeout: 10 * time.Millisecond})
 	abort := c.insertInTransaction("locked")
-	done, locked := c.startCommit(t.Context(), newNoted("done", ""), oneEvent, 1), c.startCommit(t.Context(), newNoted("locked", ""), oneEvent, 2)
+	done := c.startCommit(t.Context(), newNoted("done", ""), oneEvent, 1)
+	locked := c.startCommit(t.Context(), newNoted("locked", ""), oneEvent, 2)
 	deleting := make(chan struct{})
 	var resends atomic.Int32
 	c.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
@@ -263,12 +269,13 @@ func TestLockOnInsertedDocumentIsNotWhereBatchStopped(t *testing.T) {
 		return mongotest.Pass
 	})
 	close(c.held)
-	require.Eventually(t, func() bool { return c.direct.Load(t.Context(), "done", &notedExecution{}) == nil }, mongotest.Timeout, time.Millisecond)
-	session, err := c.direct.client.StartSession()
+	isStored := func() bool { return c.direct.Load(t.Context(), "done", &notedExecution{}) == nil }
+	require.Eventually(t, isStored, mongotest.Timeout, time.Millisecond)
+	session, err := c.executions.Database().Client().StartSession()
 	require.NoError(t, err)
 	defer session.EndSession(t.Context())
 	require.NoError(t, session.StartTransaction())
-	_, err = c.direct.executions.DeleteOne(mongo.NewSessionContext(t.Context(), session), rawbson.Op("_id", "done"))
+	_, err = c.executions.DeleteOne(mongo.NewSessionContext(t.Context(), session), rawbson.Op("_id", "done"))
 	require.NoError(t, err)
 	close(deleting)
 	require.Eventually(t, func() bool { return resends.Load() > 0 }, mongotest.Timeout, time.Millisecond)
@@ -277,9 +284,9 @@ func TestLockOnInsertedDocumentIsNotWhereBatchStopped(t *testing.T) {
 
 	c.requireCreatedOnce("locked", <-locked)
 	if err := (<-done).err; err != nil { // the commit may look for its document before or after the deletion
-		require.ErrorIs(t, err, ErrUnknownOutcome)
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
 	}
-	require.ErrorIs(t, c.direct.Load(t.Context(), "done", &notedExecution{}), ErrNotFound, "the deleted execution is not recreated")
+	require.ErrorIs(t, c.direct.Load(t.Context(), "done", &notedExecution{}), mongostore.ErrNotFound, "the deleted execution is not recreated")
 }
 
 // The execution that caused a conflict can be deleted while the batch is in flight, so that the insert succeeds.
@@ -307,8 +314,8 @@ func TestConflictBeforeUnansweredInsertIsNotFinal(t *testing.T) {
 	require.NoError(t, c.direct.Delete(t.Context(), "o", 1))
 	release()
 	err := (<-got).err
-	require.ErrorIs(t, err, ErrUnknownOutcome)
-	require.NotErrorIs(t, err, ErrConflict)
+	require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+	require.NotErrorIs(t, err, mongostore.ErrConflict)
 	c.requireCreatedOnce("other", <-other)
 }
 
@@ -335,7 +342,7 @@ func TestInterruptedSessionIsNeverReused(t *testing.T) {
 	require.NoError(t, c.store.Close(t.Context()))
 
 	for range 20 { // more than the driver has pooled
-		session, err := c.store.client.StartSession()
+		session, err := c.admin.Database().Client().StartSession()
 		require.NoError(t, err)
 		t.Cleanup(func() { session.EndSession(context.Background()) })
 		require.NotEqual(t, target, session.ID())
@@ -349,10 +356,10 @@ func TestLockedIDDelaysNoOtherFirstCommitWithoutKillSessions(t *testing.T) {
 	c := newBatchFixture(t, mongotest.ReplicaSet(t), "insert", noTimeouts, strict)
 	abort := sync.OnceFunc(c.insertInTransaction("locked"))
 	defer abort()
-	locked := c.startCommit(t.Context(), newNoted("locked", ""), Changes{}, 1)
+	locked := c.startCommit(t.Context(), newNoted("locked", ""), mongostore.Changes{}, 1)
 	var others []<-chan commitReturn
 	for i := range 40 {
-		others = append(others, c.startCommit(t.Context(), newNoted(fmt.Sprint("o-", i), ""), Changes{}, i+2))
+		others = append(others, c.startCommit(t.Context(), newNoted(fmt.Sprint("o-", i), ""), mongostore.Changes{}, i+2))
 	}
 	close(c.held)
 	limit := time.After(30 * time.Second) // the server ends the transaction after a minute
@@ -370,7 +377,7 @@ func TestLockedIDDelaysNoOtherFirstCommitWithoutKillSessions(t *testing.T) {
 	var later sync.WaitGroup
 	for i := range 20 {
 		later.Go(func() {
-			_, err := c.store.Commit(t.Context(), newNoted(fmt.Sprint("later-", i), ""), Changes{})
+			_, err := c.store.Commit(t.Context(), newNoted(fmt.Sprint("later-", i), ""), mongostore.Changes{})
 			assert.NoError(t, err)
 		})
 	}
