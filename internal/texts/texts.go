@@ -74,8 +74,8 @@ type truncatedError struct{ error }
 func (e truncatedError) Error() string { return Truncate(e.error.Error()) }
 func (e truncatedError) Unwrap() error { return e.error }
 
-// RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten
-// times a minute, and adds the number of dropped records to the next record that it logs.
+// RateLimited wraps l for messages that repeat heavily during an outage. It logs each message at most ten times a minute. The next record
+// that it logs for a message has the number of dropped records in the attribute "left_out".
 func RateLimited(l *slog.Logger) *slog.Logger {
 	return slog.New(&rateLimitHandler{Handler: l.Handler(), windowsByMessage: map[string]*logRateLimitWindow{}})
 }

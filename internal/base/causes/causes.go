@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// variableParts lists the parts of an error text that differ between failures with one cause, in the order in
-// which Group replaces them. A pattern's submatch, if it has one, is kept. No pattern matches an HTTP status
-// or a short error code, because those tell causes apart.
+// variableParts matches the parts of an error text that differ between failures with the same cause, in the order in which Group replaces
+// them with "*". If a pattern has a submatch, that text is kept, such as "localhost:" before a port. No pattern matches an HTTP status or a
+// short error code, because a 404 and a 503 have different causes.
 var variableParts = []*regexp.Regexp{
 	// Dates, and times of day.
 	regexp.MustCompile(`\b(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? )?\d{1,2} (?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec) \d{4}\b`),
@@ -28,23 +28,24 @@ var variableParts = []*regexp.Regexp{
 	regexp.MustCompile(`(?i)((?:request|host|trace|correlation)[-_ ]?id"?[=:] ?"?)[\w+/=-]{8,}`),
 }
 
-// numberInID matches the numbers in order-17, user_4, /orders/17, #17, id=17, "order 17" and ?page=17, in the
-// duplicate keys of SQL servers, and in the connection IDs of the MongoDB driver. Its submatch is kept.
+// numberInID matches the numbers in order-17, user_4, /orders/17, #17, id=17, "order 17" and ?page=17, in the duplicate keys of SQL
+// servers, and in the connection IDs of the MongoDB driver. Its submatch is the text before the number, which Group keeps.
 var numberInID = regexp.MustCompile(`([A-Za-z*][-_]|[a-z]/|#|\[-|[?&]\w+=|\)=\(|\bentry '|` +
 	`(?:(?:\b|_)(?i:(?:[gpu]|tx|` + idNouns + `)?id)|[a-z]I[Dd])"?[=: ] ?"?|\b(?i:` + idNouns + `)(?:[= ]|": ?)"?)\d+\b`)
 
 const idNouns = `order|user|customer|account|invoice|payment|job|task|run|execution|item|record|row|goroutine|attempt|seq|offset`
 
-// word matches what may be a generated ID; see looksGenerated.
+// word matches a run of letters and digits. Group masks such a word if looksGenerated takes it for an ID.
 var word = regexp.MustCompile(`[0-9A-Za-z]+`)
 
-// errorCodeLabel matches the text before an error code, which is kept although it has many digits.
+// errorCodeLabel matches a label such as "code=" or "Error " at the end of a text. A short number after such a label is an error code, such
+// as 11000, so Group does not mask it as an ID.
 var errorCodeLabel = regexp.MustCompile(`(?:Code|Status|Error|(?:\b|_)(?i:code|status|err|error|errno|sqlstate|close|http|ora|tns))"? ?[-_=:\[ ] ?"?\(?-?$`)
 
 // wellKnownCode matches the error codes of Microsoft Entra ID, MongoDB and Windows, which look like IDs.
 var wellKnownCode = regexp.MustCompile(`^(?:(?:AADSTS|Location)\d+|0x8[0-9A-Fa-f]{7})$`)
 
-// nameWithNumber matches names such as EC2ThrottledException and uploadToS3Bucket.
+// nameWithNumber matches names such as EC2ThrottledException and uploadToS3Bucket, which contain digits but are not IDs.
 var nameWithNumber = regexp.MustCompile(`^(?:(?:[a-z]{5}|[A-Za-z]*[A-Z][a-z]{4})[A-Za-z]*\d{1,3}[A-Za-z]*|[A-Za-z]+\d{1,3}[A-Za-z]*[A-Z][a-z]{4}[A-Za-z]*)$`)
 
 // Group returns text with each address, port, ID, timestamp and duration replaced by "*". Failures with the same
@@ -83,8 +84,9 @@ func maskUnlessErrorCode(text string, ranges [][2]int) string {
 	return masked.String() + text[end:]
 }
 
-// looksGenerated reports whether a word is a number of four or more digits, or a long word with several digits.
-// After a prefix such as "cus_", many capitals also suffice.
+// looksGenerated reports whether a word is probably a generated ID: a number of four or more digits, or a long word with several digits.
+// hasPrefix is true if the word follows an underscore, as in "cus_NffrFeUfNVHibk". A long word then also counts if it has a digit or many
+// capital letters.
 func looksGenerated(word string, hasPrefix bool) bool {
 	digits, capitals := 0, 0
 	for _, c := range word {

@@ -66,18 +66,19 @@ func roundedLiteral(integer string) string {
 	return string(text)
 }
 
-// isAmbiguous reports whether encoding/json writes literal both for a big integer and for a float64.
+// isAmbiguous reports whether literal could be the JSON of either a big integer or a float64. For example, encoding/json writes
+// 1234567890123456800 for that int64, and also for the nearest float64, whose exact value is 1234567890123456768.
 func isAmbiguous(literal string) bool {
 	return isBigInteger(literal) && roundedLiteral(literal) == literal
 }
 
-// fitsFloat64 reports whether a float64 holds an integer exactly.
+// fitsFloat64 reports whether a float64 can hold the integer without rounding it.
 func fitsFloat64(integer string) bool {
 	f, _ := strconv.ParseFloat(integer, 64)
 	return strconv.FormatFloat(f, 'f', 0, 64) == integer
 }
 
-// bigNumbers holds the JSON literals of the big numbers in a Go value, by their type.
+// bigNumbers holds the JSON literals of the numbers beyond 2^53 in a Go value, in one set for floats and one for integers.
 type bigNumbers struct {
 	floats, integers map[string]bool
 	visited          visitedRefs

@@ -8,16 +8,18 @@ import (
 	"slices"
 )
 
-// Go 1.26 ignores the tags `json:"€"` and `json:",embed"`, and Go 1.27 obeys them. Each version would silently read such a field of the
-// other as zero. So this file converts stored JSON to the form of the running version before it is decoded.
+// Go 1.26 ignores the tags `json:"€"` and `json:",embed"`, and Go 1.27 obeys them. So a field Price with the first tag is stored as "Price"
+// by Go 1.26 and as "€" by Go 1.27, and each version would silently decode the other's JSON as a zero Price. To prevent that, this file
+// converts stored JSON to the form of the running version before it is decoded.
 
 // DecodeJSON is like json.Unmarshal, but also reads the form that another version of Go writes.
 func DecodeJSON(text []byte, v any) error {
 	return json.Unmarshal(ToCurrentForm(text, reflect.TypeOf(v)), v)
 }
 
-// ToCurrentForm returns text, the JSON of a value of type t, with each struct field where this version of Go reads it. A member moves only
-// if its field is otherwise absent and can decode it. No value is removed.
+// ToCurrentForm converts text, the JSON of a value of type t, to the form that the running version of Go reads. It renames or moves each
+// member that the other version has written under another name or at another depth. A member is left where it is if text already has a
+// value for its field, or if the field cannot decode the member. No value is removed.
 func ToCurrentForm(text []byte, t reflect.Type) []byte {
 	mayHaveName := func(name string) bool {
 		return bytes.Contains(text, []byte(`"`+name+`"`)) || bytes.Contains(text, []byte(`\u`))

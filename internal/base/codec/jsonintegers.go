@@ -7,16 +7,19 @@ import (
 	"strconv"
 )
 
-// A literal is ambiguous if encoding/json writes it both for an integer and for a float64, as for
-// int64(1234567890123456800) and float64(1234567890123456768). MarkIntegers records the original type as whitespace
-// before the JSON text, which other decoders ignore. It writes one mark for each distinct ambiguous literal, in order.
-// A literal without a mark is a float64, as in earlier releases.
+// A number literal is ambiguous if encoding/json writes it both for an integer and for a float64, as for int64(1234567890123456800) and
+// float64(1234567890123456768). A decoder that fills an interface cannot tell which of the two values was stored.
+//
+// MarkIntegers therefore records the original type in whitespace before the JSON text, which other decoders ignore. It writes one of these
+// characters, a mark, for each distinct ambiguous literal, in order. A literal without a mark is decoded as a float64, because earlier
+// releases write no marks and decode it that way.
 const (
 	integerMark = ' '
 	floatMark   = '\t'
 )
 
-// MarkIntegers returns text, the JSON encoding of v, with the marks that UnmarshalJSON needs. Most texts need none.
+// MarkIntegers returns text, the JSON encoding of v, prefixed with whitespace that tells UnmarshalJSON which ambiguous literals are
+// integers (see integerMark). Most texts have no such literal, and get no prefix.
 func MarkIntegers(text []byte, v any) []byte {
 	text = bytes.TrimLeft(text, jsonSpace) // a json.RawMessage may begin with whitespace
 	literals := ambiguousLiterals(text)
@@ -48,8 +51,9 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	return distinct
 }
 
-// UnmarshalJSON is like DecodeJSON, except for an integer beyond 2^53 that is decoded into an interface. That becomes the
-// first of int64, uint64 and json.Number that can hold it. See MarkIntegers for literals that may stand for a float64.
+// UnmarshalJSON is like DecodeJSON, but does not round an integer beyond 2^53 to a float64 when it decodes the integer into an interface.
+// The integer becomes an int64 if it fits, otherwise a uint64, and otherwise a json.Number. A literal that could also be the JSON of a
+// float64 counts as an integer only if MarkIntegers has marked it as one.
 func UnmarshalJSON(text []byte, v any) error {
 	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
 		return DecodeJSON(text, v)
@@ -69,7 +73,8 @@ func UnmarshalJSON(text []byte, v any) error {
 	return c.err
 }
 
-// numberConverter replaces the json.Number values that a json.Decoder has stored in interfaces.
+// numberConverter replaces each json.Number that a json.Decoder has stored in an interface with a float64, or with an integer if the number
+// is an integer beyond 2^53.
 type numberConverter struct {
 	floats  map[string]bool // the ambiguous literals that stand for a float64
 	visited visitedRefs
@@ -112,7 +117,7 @@ func (c *numberConverter) convertFields(v reflect.Value) {
 		switch f, value := v.Type().Field(i), v.Field(i); {
 		case isHiddenFromJSON(f):
 		case f.Anonymous && f.Type.Kind() == reflect.Struct && f.Tag.Get("json") == "":
-			c.convertFields(value) // an UnmarshalJSON that is not promoted to v is never called
+			c.convertFields(value) // v has no UnmarshalJSON, so encoding/json has not called that of the embedded struct either
 		default:
 			c.convert(value)
 		}

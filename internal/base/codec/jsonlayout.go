@@ -10,12 +10,12 @@ import (
 )
 
 var (
-	// The group that matches is the name that a version of Go finds in a json tag.
+	// These patterns find the member name in a json tag, as Go 1.26 and Go 1.27 parse it. The name is the first non-empty submatch.
 	nameBeforeGo127 = regexp.MustCompile(`^([\pL\p{Nd}!#$%&()*+\-./:;<=>?@\[\]^_{|}~ ]*)(?:,|$)`)
-	nameFromGo127   = regexp.MustCompile("^([^,\\\\'\"`]*)(?:,|$)|^([\\pL_][\\pL\\pN_]*)") // ends "it's" before the quote
+	nameFromGo127   = regexp.MustCompile("^([^,\\\\'\"`]*)(?:,|$)|^([\\pL_][\\pL\\pN_]*)") // finds "it" in the tag "it's"
 )
 
-// fieldTag is a version of Go's reading of a field's json tag.
+// fieldTag describes how one version of Go interprets a field's json tag.
 type fieldTag struct {
 	name        string // empty if the field has its Go name
 	isFlattened bool   // the field is a struct whose members join the enclosing object
@@ -35,8 +35,8 @@ func tagOf(f reflect.StructField, isGo127 bool) (tag fieldTag) {
 
 var otherNamesCache sync.Map // reflect.Type -> []string
 
-// otherNamesOf returns the member names that only the other version of Go writes for type t, at any depth. Most types have none.
-// t may be nil.
+// otherNamesOf returns the JSON member names in type t, at any depth, that only the other version of Go writes. The other version is Go
+// 1.26 in a program built with Go 1.27, and the reverse. Most types have no such names. t may be nil.
 func otherNamesOf(t reflect.Type) []string {
 	names, ok := otherNamesCache.Load(t)
 	if !ok {
@@ -50,7 +50,8 @@ func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool
 		return names
 	}
 	seen[t] = true
-	// If encoding/json writes or reads a type by its tags, the tags describe the type's JSON. With both methods, they need not.
+	// A type with both a custom marshaler and a custom unmarshaler chooses its own JSON, so its tags say nothing about member names. If the
+	// type has only one of the methods, encoding/json still uses the tags in the other direction, so the names must be converted.
 	if p := reflect.PointerTo(t); HasJSONMarshaler(p) && HasJSONUnmarshaler(p) {
 		return names
 	}
@@ -70,8 +71,8 @@ func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool
 
 // structLayout lists the members of a struct's JSON object.
 type structLayout struct {
-	current   namedFields // in the running version of Go
-	otherOnly namedFields // in the other version, without the names that the running version uses too
+	current   namedFields // the members that the running version of Go writes
+	otherOnly namedFields // the members that the other version writes, except for names that are also in current
 }
 
 var layoutCache sync.Map // reflect.Type -> structLayout
@@ -91,7 +92,7 @@ type namedField struct {
 	name     string
 	typ      reflect.Type
 	path     string // the Go names that lead from the struct to the field, each followed by a dot
-	rank     int    // of the fields with one name, encoding/json uses the one with the lowest rank, and none in a tie
+	rank     int    // if fields share a name, encoding/json uses the field with the lowest rank; in a tie it omits them all
 	isQuoted bool   // the tag has the option string
 }
 
@@ -100,14 +101,15 @@ func (f namedField) overlaps(g namedField) bool {
 	return f.typ != nil && g.typ != nil && (strings.HasPrefix(f.path, g.path) || strings.HasPrefix(g.path, f.path))
 }
 
-// The methods of namedFields return the zero value if no field matches.
+// namedFields lists the fields of one struct. Its lookup methods return the zero namedField if no field matches.
 type namedFields []namedField
 
 func (fields namedFields) named(name string) namedField {
 	return fields.first(func(f namedField) bool { return f.name == name })
 }
 
-// readerOf returns the field into which encoding/json decodes a member.
+// readerOf returns the field into which encoding/json decodes the member with the given name. If no field has exactly that name, case is
+// ignored.
 func (fields namedFields) readerOf(name string) namedField {
 	return cmp.Or(fields.named(name), fields.first(func(f namedField) bool { return strings.EqualFold(f.name, name) }))
 }

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// moveMembers renames, flattens or nests the members of an object that only the other version of Go reads. It decides for each field
-// separately, because an older release of the user's program moves only the fields that it knows.
+// moveMembers renames, flattens or nests the members that the other version of Go has written, so that the running version decodes them. It
+// decides for each member separately, because one object can mix both forms. That happens when an older build of the user's program
+// converts the fields that its struct has, and preserves the remaining members unchanged.
 func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
 	for i := range members {
 		m, from := members[i], l.otherOnly.named(members[i].name)
@@ -27,8 +28,11 @@ func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
 	return slices.DeleteFunc(members, func(m jsonMember) bool { return m.value == nil })
 }
 
-// accepts reports whether a field reads m, and none of the members. A member that does not decode belongs to an earlier field that had the
-// same Go name, and must not make the whole value unreadable.
+// accepts reports whether m can be added to an object with the given members. A struct field must be able to decode m, and that field must
+// not already get its value from one of the members.
+//
+// Without the test decoding, a leftover member from a removed field with the same Go name, but another type, would be moved into the field
+// and make the whole value fail to decode.
 func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
 	field := l.current.readerOf(m.name)
 	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
@@ -38,7 +42,7 @@ func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
 }
 
 func (f namedField) canDecode(value []byte) bool {
-	defer func() { _ = recover() }() // a user's method may panic on the value of another type
+	defer func() { _ = recover() }() // a user's UnmarshalJSON may panic on JSON that was written for another type
 	field := reflect.StructField{Name: "F", Type: f.typ}
 	if f.isQuoted {
 		field.Tag = `json:",string"`
@@ -47,7 +51,8 @@ func (f namedField) canDecode(value []byte) bool {
 	return json.Unmarshal(joinMembers('{', jsonMember{"F", value}), holder) == nil
 }
 
-// flatten moves the members of the object members[i] into members. It sets that object to nil if all have moved.
+// flatten moves the members of the nested object members[i] up into members, and returns the extended slice. Members that cannot move stay
+// in the nested object. If none stays, the object's value is set to nil, so that moveMembers deletes it.
 func (l structLayout) flatten(members []jsonMember, i int, from namedField) []jsonMember {
 	var rest []jsonMember
 	for _, m := range splitMembers(members[i].value) {
@@ -63,7 +68,8 @@ func (l structLayout) flatten(members []jsonMember, i int, from namedField) []js
 	return members
 }
 
-// nest moves members[i] into the object of the field to, and leaves a nil value in its place.
+// nest moves members[i] down into a nested object, and creates that object if necessary. to is the struct field that decodes the object. A
+// value that has moved is set to nil, so that moveMembers deletes it. If the field cannot accept the member, nothing changes.
 func (l structLayout) nest(members []jsonMember, i int, to namedField) {
 	var inner []jsonMember
 	object := indexOfMember(members, to.name)

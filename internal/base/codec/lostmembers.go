@@ -9,10 +9,12 @@ import (
 	"strings"
 )
 
-// FindLostMember compares stored JSON with again, the JSON of the value of type t that it was decoded into. It returns the path of a member
-// that is not empty in stored, and absent from again. If a text is nil, nothing is lost.
+// FindLostMember looks for data in stored JSON that the Go type t drops, such as a field that has been renamed or removed. again must be
+// the result of decoding stored into t and encoding it again. The function returns the path of a member that is not empty in stored, but is
+// absent from again. If either text is nil, it reports no loss.
 //
-// The path has "[]" for an item of an array or a Go map, so that it is the same for all values of the type, and reveals no key.
+// In the path, "[]" stands for any index of an array or key of a Go map. The path is thus the same for all values of the type, and does not
+// reveal map keys, which may be user data.
 func FindLostMember(stored, again []byte, t reflect.Type) (path string, isLost bool) {
 	if stored == nil || again == nil || bytes.Equal(bytes.TrimLeft(stored, jsonSpace), again) {
 		return "", false
@@ -39,7 +41,7 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 			step, memberType := describeMember(t, name)
 			value, isPresent := lookUpMember(members, name)
 			_, isObject := stored[name].(map[string]any)
-			isOmittedStruct := isObject && step != "[]" && memberType != nil && memberType.Kind() == reflect.Struct // by omitzero
+			isOmittedStruct := isObject && step != "[]" && memberType != nil && memberType.Kind() == reflect.Struct // omitzero may omit it
 			if !isPresent && !isOmittedStruct {
 				return step, true
 			}
@@ -60,7 +62,8 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 	return "", false
 }
 
-// describeMember returns the step that leads to a member in a path, and the member's type. A type is nil if it is unknown.
+// describeMember returns the path segment (".name" or "[]") and the Go type of the named member of type t. Both t and memberType are nil if
+// the type is unknown.
 func describeMember(t reflect.Type, name string) (step string, memberType reflect.Type) {
 	if t != nil {
 		switch t = derefType(t); t.Kind() {

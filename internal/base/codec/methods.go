@@ -5,8 +5,8 @@ import (
 	"runtime"
 )
 
-// methodFinder looks up one particular method of a type. Each method has its own finder, because MethodByName must be called with a
-// constant. With a variable, the linker keeps the unused exported methods of the user's whole program, which adds almost 4 MB.
+// methodFinder looks up one particular method of a type. Each method has its own finder, so that MethodByName is always called with a
+// constant. If the name were a variable, the linker would keep every unused exported method of the user's program, which adds almost 4 MB.
 type methodFinder func(reflect.Type) (reflect.Method, bool)
 
 func findLock(t reflect.Type) (reflect.Method, bool)          { return t.MethodByName("Lock") }

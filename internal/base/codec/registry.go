@@ -16,11 +16,13 @@ import (
 // types such as big.Int and netip.Addr. Registry stores such values without loss or returns a dataLossError.
 var Registry = newRegistry()
 
-// CommandRegistry is Registry for the store's collection handles. It leaves the IDs in an insert's result nil.
+// CommandRegistry is the registry of the store's collection handles. It works like Registry, except that the inserted IDs in the result of
+// an insert are nil; see WithoutInsertedIDs.
 var CommandRegistry = WithoutInsertedIDs(newRegistry())
 
-// WithoutInsertedIDs keeps the driver from decoding the _id of each document that it inserts, which takes a third of
-// its time for a batch. A driver that decodes into another type than the one below is merely slower.
+// WithoutInsertedIDs changes r so that the driver does not decode the _id of each document that it inserts. That decoding takes a third of
+// the driver's time for a batch. It is skipped by registering a no-op decoder for the struct type that the driver decodes into. If a later
+// driver uses another type, inserts still work, but are slower.
 func WithoutInsertedIDs(r *bson.Registry) *bson.Registry {
 	type insertedID = struct {
 		ID any `bson:"_id"`

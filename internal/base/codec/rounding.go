@@ -40,9 +40,11 @@ func reachesInterface(t reflect.Type, visited map[reflect.Type]bool) bool {
 	return t.Kind() == reflect.Interface
 }
 
-// FindRoundedInteger returns the path, such as .ids[1], of an integer in v that became a rounded float64 when a codec encoded
-// and decoded v. text is the JSON of v, or nil if the caller does not have it. decode returns the decoded v, or nil; it is
-// called only if v may have a big integer. An integer that the codec omits or converts in another way is not reported.
+// FindRoundedInteger detects a codec that rounds a big integer in v to a float64, as encoding/json does for an int64 in an interface. It
+// returns the path of that integer, such as .ids[1]. An integer that the codec omits or converts in another way is not reported.
+//
+// text is the JSON of v, or nil if the caller does not have it. decode must return v after the codec has encoded and decoded it, or nil. It
+// is called only if v may contain an integer beyond 2^53.
 func FindRoundedInteger(v any, text []byte, decode func() any) (path string, found bool) {
 	if text == nil {
 		text = marshalOrNil(v)
@@ -71,7 +73,8 @@ func FindRoundedInteger(v any, text []byte, decode func() any) (path string, fou
 	return "", false
 }
 
-// marshalOrNil returns the JSON of v, or nil if encoding/json fails or panics. Only a custom codec may be able to encode v.
+// marshalOrNil returns the JSON of v, or nil if encoding/json fails or panics. A failure is not an error, because the user's custom codec
+// may support values that encoding/json does not.
 func marshalOrNil(v any) (text []byte) {
 	defer func() { _ = recover() }()
 	text, _ = json.Marshal(v)

@@ -8,9 +8,9 @@ import (
 // ZeroExceptLocks zeroes the addressable struct v, including its unexported fields, but leaves its locks
 // unchanged. Zeroing a held lock would crash the process when the lock is released.
 //
-// Locks are non-pointer fields, at any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type
-// with Lock and Unlock methods and no exported fields. A sync.Once is reset, because the value that it
-// initialized is zeroed too. A Once gets no protection even while its Do method is running.
+// Locks are non-pointer fields, at any depth, of type sync.Mutex, RWMutex, Cond or WaitGroup, or of a type with Lock and Unlock methods and
+// no exported fields. A sync.Once is not treated as a lock: it is reset, because the value that it initialized is zeroed too. It is reset
+// even while its Do method is running.
 func ZeroExceptLocks(v reflect.Value) {
 	if !containsLock(v.Type()) {
 		v.SetZero()

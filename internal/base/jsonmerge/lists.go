@@ -20,9 +20,9 @@ func (m *merger) tryRecordListPartsToKeep(storedList, reencodedList, newList *no
 	}
 	origins, inOrder := m.mapReencodedItemsToStored(storedList.elements(), reencodedList.elements())
 	if !inOrder {
-		// Custom JSON methods dropped or added items of a list that the program did not change, so keep the
-		// stored list. Do not keep it if encoding produced a value that it lacks, such as ciphertext, which
-		// would be lost.
+		// The type's JSON methods have dropped or added items, although the program did not change the list. Keep the whole stored list, so that
+		// the dropped items survive. But use the new list if encoding has produced a value that the stored list lacks, such as ciphertext for
+		// stored plaintext. Keeping the stored list would discard that value.
 		if reencodedList.equals(newList) && (len(origins) != len(storedList.elements()) || slices.Contains(origins, nil)) && !hasAnyStringMoreOftenThan(sortedScalarsWithPaths(reencodedList), sortedScalarsWithPaths(storedList)) {
 			return false
 		}
@@ -135,8 +135,9 @@ func sortedScalarsWithPaths(item *node) (all []string) {
 	return all
 }
 
-// joinItemScalarsFoundInBothLists returns a fingerprint for each item of two JSON lists, for matching items between the
-// lists. A fingerprint joins those scalar values of the item that also occur in the other list.
+// joinItemScalarsFoundInBothLists returns a fingerprint for each item of two JSON lists, for matching items between the lists. A
+// fingerprint joins those scalar values of the item that also occur in the other list. Values that only one list has, such as ciphertext or
+// unknown members, thus do not prevent a match.
 func joinItemScalarsFoundInBothLists(a, b []*node) (ofA, ofB []string) {
 	var all [2][][]string
 	occurs := [2]map[string]bool{{}, {}}

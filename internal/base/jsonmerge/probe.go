@@ -49,8 +49,8 @@ func (m *merger) findValuesReencodedWithoutLoss(storedRoot *node) []*storedJSONT
 	for alterationIndex := range maxRoundingTestsPerScalar {
 		candidates = m.selectValuesDecoderDoesNotRound(storedRoot, candidates, alterationIndex)
 	}
-	// Exclude values that the decoder rounds: a stored 1.23 that is written as 1.2, where both decode to the
-	// same Go value. Test each value separately, because several changes could cancel each other out.
+	// Exclude values that the decoder rounds, such as a stored 1.23 that decodes to the same Go value as the written 1.2. Such a value does
+	// lose information, so the merge must keep it. Test each value separately, because several changes could cancel each other out.
 	return slices.DeleteFunc(candidates, func(c *storedJSONToKeep) bool {
 		written := c.patchForNewJSON.target
 		return looksLikeLossyCopy(c.storedNode, written) &&

@@ -80,9 +80,9 @@ func (r *jsonRoundTripResult) meansSameAsInputText(other []byte, acceptSameReenc
 	if !equal && (!r.isEncodingRandomised() || !equalIgnoringRandomizedValues(newTree(r.reencodedText), r.reencodingToDetectRandomness, newTree(encoded))) {
 		return false
 	}
-	// Ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To
-	// find them, decode the input again with other whitespace. Do this last: if the clock ticked between
-	// decoding the two compared texts, the time then differs here too.
+	// Compare the Go values, but ignore fields that differ on every decoding, such as the current time or a copy of the raw JSON. To find
+	// those fields, decode the input once more, with different whitespace. This decoding must come last. If the clock has ticked between
+	// decoding the input and decoding other, the time then also differs in control, and is ignored.
 	control, ok := r.typ.Load(addSpaceAfterOpenBrackets(r.inputText))
 	if !ok {
 		control = r.decodedValue

@@ -21,8 +21,8 @@ func (b *decodeByteBudget) deductDecodingCost(text []byte) { *b -= decodeByteBud
 
 func (b *decodeByteBudget) isExhausted() bool { return *b <= 0 }
 
-// appendValuePreservingPatches appends to accepted the patches that together leave the decoded Go value
-// unchanged. root must be the parsed r.inputText. To bound the cost, some patches may be rejected untested.
+// appendValuePreservingPatches returns accepted, extended with those patches that can be applied together without changing the Go value
+// that the JSON decodes to. root must be the parsed r.inputText. To bound the cost, some patches may be rejected untested.
 func (r *jsonRoundTripResult) appendValuePreservingPatches(root *node, accepted, patches []*patch, same equivalenceFunc) []*patch {
 	if len(patches) > maxItemsForLinearScan {
 		if all := slices.Concat(accepted, patches); same(r, renderPatchedJSON(root, all, false)) {

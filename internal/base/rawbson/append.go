@@ -1,5 +1,5 @@
-// Package rawbson reads and writes raw BSON without reflection. It complements the driver's bsoncore.
-// That package has no compatibility promise, so use only its functions that append and read.
+// Package rawbson reads and writes raw BSON without reflection. It complements the driver's package bsoncore. The driver makes no
+// compatibility promise for bsoncore, so use only the bsoncore functions that append and read values.
 package rawbson
 
 import (

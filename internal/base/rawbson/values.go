@@ -9,7 +9,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/x/bsonx/bsoncore"
 )
 
-// Op returns the aggregation expression {name: arg}. Inlining its hundreds of calls would add about 100 KB to every program.
+// Op returns the aggregation expression {name: arg}. It is not inlined, because inlining its hundreds of calls would add about 100 KB to
+// every program.
 //
 //go:noinline
 func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
@@ -17,7 +18,9 @@ func Op(name string, arg any) bson.D { return bson.D{{Key: name, Value: arg}} }
 // AbsentField is the name of a field that no document has.
 const AbsentField = "no_such_field"
 
-// NoChange returns an update that changes nothing. It waits for earlier writes to be durable, but not for a lock.
+// NoChange returns an update that changes nothing, because it unsets a field that no document has. The server still waits for the update's
+// write concern, so a caller can use it to wait until earlier writes are durable. Unlike a real write, it does not wait for a transaction
+// that has locked the document.
 func NoChange() bson.D { return Op("$unset", Op(AbsentField, "")) }
 
 // Cond returns a $cond expression. Like Op, it is not inlined.
@@ -110,7 +113,8 @@ func TypeName(v bson.RawValue) string {
 // Empty is the empty BSON document.
 var Empty = bson.Raw{5, 0, 0, 0, 0}
 
-// Canonical returns bytes by which to compare documents while ignoring field order at every depth.
+// Canonical returns a comparison key for doc. Two documents have the same key if they differ only in the order of their fields, at any
+// depth.
 func Canonical(doc bson.Raw) []byte {
 	elements, err := doc.Elements()
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package shellword quotes the arguments of the commands that the command and the monitor suggest.
+// Package shellword quotes arguments for the shell command lines that the mongostore command and the monitor suggest to operators.
 package shellword
 
 import (
@@ -12,13 +12,16 @@ import (
 
 var (
 	shellSafePattern = regexp.MustCompile(`^[\w./:@%+=,-]+$`)
-	// zsh expands =ls at the start of a word, and with magic_equal_subst also after = and :. fish expands %self.
+	// expandedPattern matches words that need quotes although all their characters are safe. zsh expands =ls to a path at the start of a word,
+	// and with the option magic_equal_subst also after = and :. fish expands %self to its process ID.
 	expandedPattern = regexp.MustCompile(`^[=%]|[=:]=`)
-	// fish reads \\ and \' as escapes inside single quotes. A backquote would end the backquotes around a suggested command.
+	// unsafeInQuotesPattern matches text that single quotes do not protect. fish reads \\ and \' as escapes inside them. A backquote would
+	// look like the end of the suggested command, which messages enclose in backquotes.
 	unsafeInQuotesPattern = regexp.MustCompile(`\\([\\']|$)|` + "`")
 )
 
-// Quote returns text as one word of bash, zsh, fish and dash.
+// Quote returns text quoted so that bash, zsh, fish and dash all read it as one word. If text contains NUL or ends in a newline, the
+// program that receives the word must pass it to Restore.
 func Quote(text string) string {
 	switch {
 	case shellSafePattern.MatchString(text) && !expandedPattern.MatchString(text):
@@ -29,7 +32,7 @@ func Quote(text string) string {
 	return `"$(printf '` + printfFormat(protectWord(text)) + `')"` // the four shells have no other escapes in common
 }
 
-// NeedsSeparator reports whether "--" must precede an argument, because the command would take it for a flag.
+// NeedsSeparator reports whether "--" must precede an argument, because the mongostore command would otherwise take it for a flag.
 func NeedsSeparator(arg string) bool {
 	first, _ := utf8.DecodeRuneInString(arg)
 	return unicode.Is(unicode.Dash, first)
@@ -39,7 +42,8 @@ func isPrintable(text string) bool {
 	return utf8.ValidString(text) && !strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) })
 }
 
-// printfFormat returns a format for which printf prints text. The format has no character that ends a quote.
+// printfFormat returns a format string that makes the shell's printf print text. Quotes and other special characters become octal escapes,
+// so the format is safe inside single quotes.
 func printfFormat(text string) string {
 	var b strings.Builder
 	for i := 0; i < len(text); {
@@ -59,8 +63,8 @@ func printfFormat(text string) string {
 	return b.String()
 }
 
-// A shell drops NUL and final newlines from the output of printf, so the result would be another ID. These
-// substitutes take their place. They are invalid in UTF-8, so no ID contains them.
+// A shell drops NUL bytes and trailing newlines from the output of $(printf ...), so a pasted command for the ID "a\n" would act on the ID
+// "a". Quote writes these substitutes instead, and Restore converts them back. They are invalid UTF-8, so no ID contains them.
 const (
 	protectedNUL          = "\xc0\x80"
 	protectedFinalNewline = "\n\xff"

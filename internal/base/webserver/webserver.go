@@ -1,4 +1,4 @@
-// Package webserver serves the monitor for programs that have no HTTP server of their own: the command and the demo.
+// Package webserver serves the monitor for the programs that have no HTTP server of their own: the mongostore command and the demo.
 package webserver
 
 import (
@@ -79,11 +79,11 @@ func (g guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// allowsHost prevents DNS rebinding, in which another site points its own name at this server to read the pages.
-// It ignores the port, which an SSH tunnel or a container changes.
+// allowsHost reports whether a request's Host header names this server. Without this check, a malicious site could point its own DNS name
+// at this server (DNS rebinding), and read the monitor's pages through the operator's browser.
 //
-// It accepts localhost, IP addresses, and the names in the flags -listen and -host. While the server listens on loopback, an IP address
-// must be a loopback address too.
+// It accepts localhost, IP addresses and the names in Access.Hosts, which the command takes from its flags -listen and -host. If the server
+// listens on loopback, an IP address must be a loopback address too. The port is ignored, because an SSH tunnel or a container changes it.
 func (g guard) allowsHost(header string) bool {
 	host := strings.TrimSuffix((&url.URL{Host: header}).Hostname(), ".")
 	if strings.EqualFold(host, "localhost") || slices.ContainsFunc(g.Hosts, func(allowed string) bool { return strings.EqualFold(strings.TrimSuffix(allowed, "."), host) }) {
@@ -95,6 +95,6 @@ func (g guard) allowsHost(header string) bool {
 
 func (g guard) hasPassword(r *http.Request) bool {
 	_, given, _ := r.BasicAuth()
-	got, want := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(g.Password)) // hashes, so that the time does not reveal the length
+	got, want := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(g.Password)) // hashed, so that timing does not leak the length
 	return g.Password == "" || subtle.ConstantTimeCompare(got[:], want[:]) == 1
 }
