@@ -13,9 +13,9 @@ import (
 // call runs in its own span, which continues the trace of the commit that stored the entry. The attribute
 // messaging.destination.name is "outbox", "spawn" or "timer". A nil handler stays nil.
 //
-// The relay gets the handler's original error. The value of a panic is not recorded. The buckets of the duration are the
-// conventional ones from 5 ms to 10 s, then 30 s, then 1, 2, 5, 10, 20 and 30 minutes, and 1, 2, 4 and 8 hours. A view of
-// the metrics SDK can set others.
+// The relay gets the handler's original error. The value of a panic is not recorded. The buckets of the duration histogram are the
+// conventional ones from 5 ms to 10 s, then 30 s, then 1, 2, 5, 10, 20 and 30 minutes, and 1, 2, 4 and 8 hours. A view of the metrics SDK
+// can set others.
 func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 	p := t.newHandlerCallRecorder()
 	return mongostore.Handlers{
@@ -35,7 +35,7 @@ func (t Telemetry) Handlers(h mongostore.Handlers) mongostore.Handlers {
 // Each call runs in its own span, which continues the trace in the event's headers. Spans and metrics report
 // the event type as the messaging destination, and id as the consumer group.
 func Subscribe[T outbox.Payload](t Telemetry, b *outbox.Bus, id string, h func(context.Context, outbox.Event[T]) error, opts outbox.SubscribeOptions) error {
-	typ := sync.OnceValue(eventType[T]) // not called yet: eventType may panic on an invalid T, for which outbox.Subscribe returns an error
+	typ := sync.OnceValue(eventType[T]) // lazy, because eventType may panic on an invalid T, for which outbox.Subscribe returns an error
 	handler := instrumentHandler(t.newHandlerCallRecorder(), h, func(e outbox.Event[T]) handlerCallInfo {
 		return handlerCallInfo{destinationName: typ(), consumerGroup: id, messageID: e.ID, conversationID: e.Key, attempt: e.Attempt, propagatedMetadata: stringValuedHeaders(e.Headers)}
 	})

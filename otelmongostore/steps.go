@@ -15,20 +15,11 @@ import (
 // StepInterceptor traces the steps of workflows. Use it as flow.Options.Interceptor, and Carry as the store's
 // Config.Carry in every process that starts runs. It returns the error of next, and records no metrics.
 //
-// Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span that started
-// the run or, for a child run, its oldest ancestor. If there is no such span, or if NewTraces is set, the attempt starts
-// a new trace. A replayed step has no span. After a rerun, the parent is the span of the Start or SignalWithStart that caused it.
-// The spans of an action, its undo and flow.Keep are named "action <name>", "undo <name>" and "keep <last name>".
+// Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span of the request that started
+// the run. If there is no such span, or if NewTraces is set, the attempt starts a new trace. An error or a panic sets the span's status and
+// error.type, unless the error follows an interruption by Cancel, Terminate or a timeout.
 //
-// If Cancel, Terminate or a timeout interrupts an attempt, its error does not count as a failure. The span then has the attribute
-// mongostore.flow.interrupted instead of an error status.
-//
-// A span has the attributes mongostore.flow.run.id, mongostore.flow.workflow, mongostore.flow.step, mongostore.flow.attempt and
-// mongostore.flow.idempotency_key. An error or a panic sets the span's status and error.type. The spans of an action and its undo have the
-// action's registered name in mongostore.flow.action. The span of a Keep has no attempt number or key, and lists up to 100 steps in
-// mongostore.flow.kept.
-//
-// Waits have no span. No request starts a scheduled run, so each of its attempts starts a new trace.
+// Actions, their undo functions and flow.Keep have spans too. Waits and replayed steps have none. See docs/observability.md#spans-of-steps.
 func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next func(context.Context) error) (err error) {
 	ctx, span := t.startStepSpan(ctx, step)
 	err = errHandlerDidNotReturn
@@ -49,12 +40,12 @@ func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next
 // startStepSpan starts the span of a step attempt. A span in ctx becomes a link, not the parent: that span covers
 // Engine.Run, so as the parent it would put all workflow runs in one trace.
 func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (context.Context, trace.Span) {
-	const maxKept = 100 // collectors reject large batches
+	const maxKept = 100 // bounds the span's size, because collectors reject large batches
 	engineSpan := trace.SpanContextFromContext(ctx)
 	ctx = t.propagator().Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), propagation.MapCarrier(step.Carried))
 	name, details := "step "+step.Step, []attribute.KeyValue{attribute.Int("mongostore.flow.attempt", step.Attempt)}
 	switch action := attribute.String("mongostore.flow.action", step.Action); {
-	case len(step.Kept) > 0: // a Keep is no attempt
+	case len(step.Kept) > 0: // a flow.Keep, which has no attempt number
 		name, details = step.Step, []attribute.KeyValue{attribute.StringSlice("mongostore.flow.kept", step.Kept[:min(len(step.Kept), maxKept)])}
 	case step.Undo:
 		name, details = step.Step, append(details, action)

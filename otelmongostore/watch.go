@@ -42,7 +42,7 @@ func ageSeconds(since time.Time) float64 {
 	if since.IsZero() {
 		return 0
 	}
-	return max(time.Since(since).Seconds(), 0) // since can be in the future
+	return max(time.Since(since).Seconds(), 0) // another process's clock may be ahead
 }
 
 // Watch registers gauges that report a store's backlog from Store.Stats and Store.Stuck whenever metrics are collected. Their
@@ -57,15 +57,11 @@ func ageSeconds(since time.Time) float64 {
 //	mongostore.oldest_due.age      how long the oldest due execution has waited, in seconds
 //	mongostore.oldest_failure.age  the age of the oldest Stuck.Since, in seconds; 0 if no entry is failing
 //
-// Stats cover the whole database, so all processes report the same values: call Watch in one process, or
-// aggregate with max. The cost of Stats grows with the backlog, so Watch spends at most 5% of the time
-// querying, and reports the cached result in between. If the query fails or takes more than 5 s, nothing is
-// reported and the error goes to otel.Handle. The queries for one MeterProvider run concurrently, so their timeouts
-// do not add up; for that, set a global provider before the first Watch. Unregister the returned registration
-// before disconnecting the client. Returns an error if the MeterProvider cannot register the gauges.
+// All processes report the same values, so call Watch in one process, or aggregate with max. Results are cached, so that Watch spends at
+// most 5% of the time querying. If a query fails or takes more than 5 s, nothing is reported and the error goes to otel.Handle. See
+// docs/observability.md#cost-of-the-gauges.
 //
-// Dead letters add to the cost of a query, but completed work does not. A failure is cached like a result, so after a timeout the gauges
-// are absent for 100 s.
+// Unregister the returned registration before disconnecting the client. Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("executions", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Stats(ctx)

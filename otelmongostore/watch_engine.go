@@ -14,7 +14,7 @@ import (
 
 type queueStats struct {
 	runs          flow.Stats
-	oldestFailure admin.Failure // of an entry, as after crashes; runs covers failing steps
+	oldestFailure admin.Failure // of a run's timer or event, as after repeated crashes; failing steps are in runs
 }
 
 var runGauges = []gauge[flow.Stats]{
@@ -39,8 +39,8 @@ var runGauges = []gauge[flow.Stats]{
 // gauges of [Telemetry.Watch], which then count runs, and these:
 //
 //	mongostore.flow.retrying            runs that are blocked or retrying a step, also during an attempt
-//	mongostore.flow.failing             those that need attention, as in flow.Stats
-//	mongostore.flow.blocked             those that a bug blocks
+//	mongostore.flow.failing             retrying runs that need attention, as in flow.Stats
+//	mongostore.flow.blocked             retrying runs that a bug blocks
 //	mongostore.flow.oldest_failure.age  how long the oldest failing run has been failing, in seconds; 0 if there is none
 //	mongostore.flow.stopped_schedules   schedules that were cancelled or terminated
 //	mongostore.flow.unreadable          1 if the query failed, and otherwise 0

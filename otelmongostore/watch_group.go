@@ -24,10 +24,11 @@ type watchGroup struct {
 
 	mu         sync.Mutex // also guards the results and state of the watchers
 	watchers   []*watcher
-	quietUntil time.Time // keeps the later callbacks of a collection from waiting again
+	quietUntil time.Time // no query starts before this time, so that only the first callback of a collection waits for queries
 }
 
-// watchGroups is global, because a Telemetry is a plain value. Its pointers are weak, so that it keeps no provider or store alive.
+// watchGroups holds the watchGroup of each meter. It is global, because a Telemetry is copied by value and so cannot hold shared state. Its
+// pointers are weak, so that a provider or store that the program has dropped can be garbage collected.
 var watchGroups struct {
 	sync.Mutex
 	all []weak.Pointer[watchGroup]
@@ -86,16 +87,18 @@ type watcher struct {
 	group      *watchGroup
 	query      func(context.Context) // stores its result
 	expiresAt  time.Time
-	isObserved bool // stays false if a view drops all its gauges
+	isObserved bool // the SDK has called the callback; if a view drops all the gauges, it never does, and the query is not repeated
 }
 
-// Unregister also ends the queries that the other watchers of the group start for w.
+// Unregister removes the callback of w, and removes w from its group. Otherwise the callbacks of the other watchers would keep running its
+// query.
 func (w *watcher) Unregister() error {
 	defer w.group.remove(w)
 	return w.Registration.Unregister()
 }
 
-// watch calls observe in each collection, with the latest result of query and whether that succeeded.
+// watch registers a callback that calls observe in each collection of metrics. observe gets the latest result of query, which may be
+// cached, and whether that query succeeded.
 func watch[T any](
 	meter metric.Meter, instruments []metric.Observable, query func(context.Context) (T, error), observe func(metric.Observer, T, bool),
 ) (metric.Registration, error) {

@@ -59,7 +59,7 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 		observed[i], instruments[i] = gauge, gauge
 	}
 	common := t.withAttributes()
-	if queue := engine.Queue(); queue != "" { // the default queue keeps the series that earlier releases reported
+	if queue := engine.Queue(); queue != "" { // adding the attribute for the default queue would break its existing time series
 		common = t.withAttributes(attribute.String(queueKey, queue))
 	}
 	return watch(meter, instruments, engine.LimitStats, func(o metric.Observer, limits []flow.LimitStats, _ bool) {
