@@ -24,39 +24,31 @@ import (
 type App struct {
 	// Relays are the relays, buses and flow engines of the process. Do not call their Run methods.
 	Relays []Relay
-	// Steps are the calls from the outside world, in order, such as a start and a signal. A step that a crash
-	// interrupts is repeated in the new process, so it must be idempotent, which a Start with flow.StartOptions.Rerun
-	// is not. An error fails the test. The relays do not run during a step, so it must not wait for them.
+	// Steps are the calls from the outside world, in order, such as a start and a signal. They must be idempotent, because a call that a crash
+	// interrupts is repeated in the new process. A Start with flow.StartOptions.Rerun is not idempotent. An error fails the test. The relays
+	// do not run during a call, so the call must not wait for them.
 	Steps []func(ctx context.Context) error
 	// Between is the simulated time between two steps. The default is 1 minute.
 	Between time.Duration
 	// RunFor is the simulated time after the last step. By default the relays run until nothing is pending, which
 	// never happens with a schedule or a timer that re-arms itself.
 	RunFor time.Duration
-	// Outcome returns everything that a crash must not change. It is required, and its result must be encodable
-	// as JSON. Leave out times, versions and idempotency keys, which differ between trials. Outcome is also called once on
+	// Outcome returns everything that a crash must not change. It is required, and its result must be encodable as JSON. Leave out times,
+	// versions and idempotency keys, which differ between trials. To check that Outcome can detect lost work, the test also calls it once on
 	// the empty database, where it must return an error or a different result.
 	Outcome func(ctx context.Context) (any, error)
 }
 
 const defaultTimeBetweenSteps = time.Minute
 
-// CrashAfterEachWrite checks that an application reaches the same outcome wherever its process crashes. Each trial runs
-// the application to its end on an emptied database. The test begins without a crash, and then makes two trials per write:
+// CrashAfterEachWrite checks that an application reaches the same outcome wherever its process crashes. It runs the application without a
+// crash, and then in two trials per database write, which crash just before and just after that write. Each trial has an emptied database,
+// and a new process finishes the work after the crash. The test stops at the first App.Outcome that differs, and prints the write and the
+// differences.
 //
-//   - The process crashes just before the write. The work since the previous write is then repeated.
-//   - The process crashes just after the write, before it gets the reply.
-//
-// A new process then finishes the work. The remaining steps and the end of the trial are postponed by the time that the crashed
-// process's leases take to expire, but the timeouts of workflows are not. The test stops at the first App.Outcome that differs,
-// and prints the write and the differences. A transaction counts as one write, and so does a batch of concurrent writes. So do
-// the checkpoints of up to ten consecutive steps with flow.StepOptions.MayRepeatAfterCrash, if those steps take less than a
-// second.
-//
-// app is called once per process, and must give client, database and clock to its stores. The writes of app itself, such
-// as those of Setup, cause no crash and must be idempotent. app must report failures to the t that it receives, which
-// ignores the failures of a crashed process. The cleanups of that t run after both processes of a trial have stopped. So
-// declare a fake service outside app, where it survives the crash, and reset it in a cleanup:
+// app is called once per process. It must pass client, database and clock to its stores, and report failures to the t that it receives.
+// Its own writes, such as those of Setup, must be idempotent. Declare a fake service outside app, so that it survives the crash, and reset
+// it with t.Cleanup, which runs at the end of the trial:
 //
 //	var bank fakeBank // applies each idempotency key once
 //	mongostoretest.CrashAfterEachWrite(t, func(t testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
@@ -69,10 +61,8 @@ const defaultTimeBetweenSteps = time.Minute
 //		}
 //	})
 //
-// A crashed process stays blocked in its database calls until the trial ends, so it must not hold a lock of the fake
-// during such a call.
-//
-// Each call of a step or of Outcome, and each run of the relays, may take up to 2 minutes of real time.
+// Do not hold a lock of the fake during a database call, because a crashed process stays blocked in that call until the trial ends. See
+// docs/testing.md#how-crashes-are-simulated.
 func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Client, database string, clock *Clock) App) {
 	tb.Helper()
 	client, name := Database(tb)
@@ -86,7 +76,7 @@ func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Cli
 	case !again.equals(want.outcome):
 		tb.Fatalf("mongostoretest: CrashAfterEachWrite: the outcome differs between two runs without a crash:\n%s\n%s", again.diff(want.outcome), unstableOutcomeAdvice)
 	}
-	for write := 1; write <= max(want.writes, again.writes); write++ { // batching varies the number of writes
+	for write := 1; write <= max(want.writes, again.writes); write++ { // trials can batch their writes differently
 		for _, isAfter := range []bool{false, true} {
 			if got := c.runTrial(crashPoint{write, isAfter}); !got.equals(want.outcome) {
 				tb.Fatalf("mongostoretest: %s; the outcome differs from the run without a crash:\n%s", got.history, got.diff(want.outcome))
@@ -128,10 +118,10 @@ type trialResult struct {
 	history string // where the process crashed, for a failure message
 }
 
-// progress is how far a trial has come. A new process takes it over from the crashed one.
+// progress records how many of App.Steps a trial has completed, so that the process which replaces a crashed one continues with the next.
 type progress struct {
 	steps    int       // the number of steps that have returned
-	lastStep time.Time // when the last of them returned, or the trial began
+	lastStep time.Time // when the latest step returned, or else when the trial began
 }
 
 // runTrial runs the application to its end, with a crash at the given point. It leaves the database empty.
@@ -224,7 +214,8 @@ func (c *crashTest) isOutcomeOfEmptyDatabase(o outcome) bool {
 	return p.outcome != nil && p.outcome.equals(o)
 }
 
-// timeUntilLeasesExpire returns how long the leases of a crashed process delay its work.
+// timeUntilLeasesExpire returns the simulated time until the last lease of a crashed process expires. Until then, the new process cannot
+// take over all the interrupted work.
 func timeUntilLeasesExpire(tb testing.TB, clock *Clock, relays []Relay) (longest time.Duration) {
 	const failure = "cannot read the leases"
 	queues, err := limitedQueuesOf(tb.Context(), relays)

@@ -153,8 +153,8 @@ func (g *crashGate) close() error {
 	return g.endWrites()
 }
 
-// endWrites waits for the writes in flight, and aborts the open transactions, whose locks the server would otherwise keep
-// for a minute of real time. The gate must be blocking or closed.
+// endWrites waits for the process's writes in flight, and aborts its open transactions. The server would otherwise keep their locks for a
+// minute of real time, and block the next process. The gate must be blocking or closed, so that no further write begins.
 func (g *crashGate) endWrites() error {
 	ctx, cancel := context.WithTimeout(context.Background(), defaultRealTimeLimit)
 	defer cancel()

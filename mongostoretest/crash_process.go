@@ -14,8 +14,9 @@ import (
 // process simulates one process of an application. It is also the testing.TB of that process, whose context and
 // cleanups end with the trial instead of the test.
 //
-// Goroutines cannot be killed. If their connections were closed, they would handle the errors and retry for many seconds.
-// A crash therefore blocks them in their database calls, until the trial's outcome has been read.
+// A real crash is impossible, because goroutines cannot be killed. Closing their connections would not stop them either: they would handle
+// the errors and retry for many seconds. The simulated crash therefore blocks them in their database calls, until the trial's outcome has
+// been read.
 type process struct {
 	testing.TB
 	gate    *crashGate
@@ -31,7 +32,8 @@ type process struct {
 	cleanups []func()
 }
 
-// newProcess returns a process that will crash at the given point. direct is a client that bypasses the crash.
+// newProcess returns a process that will crash at the given point. direct is a client that does not pass through the process's proxy, and
+// so keeps working after the crash.
 func newProcess(tb testing.TB, direct *mongo.Client, at crashPoint) *process {
 	p := &process{TB: tb, gate: newCrashGate(direct, at)}
 	p.ctx, p.cancel = context.WithCancel(tb.Context())
@@ -78,7 +80,8 @@ func (p *process) stop() {
 	p.running.Wait()
 }
 
-// runCleanups gives each cleanup a goroutine, so that a call of Fatal does not skip the others.
+// runCleanups runs the cleanups one at a time, newest first. Each has its own goroutine, because a call of Fatal ends the goroutine and
+// would skip the remaining cleanups.
 func (p *process) runCleanups() {
 	for cleanup := p.popCleanup(); cleanup != nil; cleanup = p.popCleanup() {
 		p.running.Go(cleanup)

@@ -15,8 +15,9 @@ import (
 
 // This file classifies and describes the write commands that CrashAfterEachWrite sees.
 
-// isCrashPoint reports whether m commits data that is worth a crash. The library's settings, sequence numbers and
-// scan progress are not, and the proxy already hides notifications.
+// isCrashPoint reports whether m is a write at which CrashAfterEachWrite crashes a process. It excludes the library's own bookkeeping in
+// the counters collection, such as settings, sequence numbers and the progress of scans. Notifications need no check here, because the
+// proxy does not pass them to its hooks.
 func isCrashPoint(m *proxy.Message) bool {
 	if !isCommittingWrite(m) || !isAcknowledged(m) || onlyAwaitsDurability(m) {
 		return false
@@ -28,8 +29,9 @@ func isCrashPoint(m *proxy.Message) bool {
 	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
 }
 
-// onlyAwaitsDurability reports whether m consists of rawbson.NoChange updates. A slow reply causes them, so counting
-// them would shift the later writes of one trial, and no trial would crash at one of those.
+// onlyAwaitsDurability reports whether m consists of rawbson.NoChange updates, which change nothing and only wait for the write concern. A
+// slow reply makes the store send them, so they occur in some trials and not in others. If they were counted, "write 5" would be a
+// different write in such a trial, and one real write might never be tested with a crash.
 func onlyAwaitsDurability(m *proxy.Message) bool {
 	updates := rawbson.ArrayValues(m.Request.Lookup("updates"))
 	return len(updates) > 0 && !slices.ContainsFunc(updates, func(update bson.RawValue) bool {

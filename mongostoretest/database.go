@@ -17,24 +17,13 @@ import (
 // Database returns a client and the name of a new database for the test. When the test ends, the database is
 // dropped and the client is disconnected.
 //
-// Database uses the server at MONGOSTORE_TEST_RS_URI or MONGOSTORE_TEST_URI, whatever its topology. If
-// neither is set, it starts a single-member replica set, so that transactions work, once per process and from
-// the first available source:
+// Database uses the server at MONGOSTORE_TEST_RS_URI or MONGOSTORE_TEST_URI, whatever its topology. If neither is set, it starts one
+// single-member replica set per process, so that transactions work. For that it uses an installed or cached mongod, or else Docker. As a
+// last resort, it downloads MongoDB from conda-forge (about 100 MB). That server and its data are removed when the process exits, even if
+// it is killed.
 //
-//   - a mongod on PATH, or in mongostore's cache
-//   - a container started by the docker command, from the image MONGOSTORE_TEST_IMAGE (default mongo:8.0)
-//   - a mongod that micromamba, mamba or conda installs from conda-forge into the cache (about 100 MB)
-//   - MongoDB's official archive, downloaded into the cache, only if MONGOSTORE_TEST_SERVER=download
-//
-// On Windows, only the container is available, and Docker must run Linux containers.
-//
-// That server and its data are removed when the process exits, even if it is killed. If no source is
-// available, the test fails with a message that says what to install; it is never skipped.
-//
-// Database is safe to call from parallel tests. The library has no in-memory store, because Database provides a real server. To test
-// without a server, fake the few Store methods that your code calls.
-//
-// The package from conda-forge is MongoDB 7.0, and takes 600 MB on disk. MongoDB is under the SSPL, and is used only for tests.
+// If no server is available, the test fails with a message that says what to install; it is never skipped. Database is safe to call from
+// parallel tests. See docs/testing.md#test-server.
 func Database(tb testing.TB) (*mongo.Client, string) {
 	tb.Helper()
 	uri, err := serverURI()

@@ -13,7 +13,8 @@ type sharedTestState struct {
 	refCount        int
 }
 
-// replaceHandlerLock abandons the current lock, which a crashed process may hold.
+// replaceHandlerLock installs a new, unlocked handlerMu. A process that CrashAfterEachWrite has crashed inside a handler still holds the
+// old lock, which would block the handlers of the next process.
 func (s *sharedTestState) replaceHandlerLock() { s.handlerMu.Store(new(sync.Mutex)) }
 
 var (
@@ -31,8 +32,8 @@ func sharedTestStateOf(database string) *sharedTestState {
 	return new(sharedTestState)
 }
 
-// retainSharedTestState returns the record of delivered events for the named database. The record is kept
-// until every test that asked for it has ended, so a parent test can check events that a subtest delivered.
+// retainSharedTestState returns the state for the named database, and creates it if necessary. The state is kept until every test that
+// asked for it has ended, so a parent test can check events that a subtest delivered.
 func retainSharedTestState(tb testing.TB, database string) *sharedTestState {
 	statesByDatabaseMu.Lock()
 	defer statesByDatabaseMu.Unlock()

@@ -15,9 +15,9 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
-// Engine tells [TestEngine] how to drive one workflow of the workflow engine under test. If Start or Signal
-// returns an error, TestEngine calls it again, as a redelivery would. An event that still fails after 15 s
-// fails the test, so use shorter leases.
+// Engine holds the functions through which [TestEngine] drives one workflow that you have built on a mongostore.Store. It is unrelated to
+// flow.Engine. If Start or Signal returns an error, TestEngine calls it again, as a redelivery would. An event that still fails after 15 s
+// fails the test, so any lease that your code takes must be shorter than that.
 type Engine struct {
 	// Start starts the workflow.
 	Start func(ctx context.Context) error
@@ -39,22 +39,16 @@ type Engine struct {
 	Store *mongostore.Store
 }
 
-// TestEngine checks that a workflow tolerates faults. It starts and signals the workflow once without faults,
-// and then again in a subtest per fault: duplicate events, workers killed after each write, lost replies,
-// concurrent deliveries, and timers cancelled during their delivery. After each event, Engine.Read must
-// return the same value as it did without faults. TestEngine does not call a relay's other handlers; test those with [Twice].
+// TestEngine checks that the functions which update an execution tolerate faults. To test a workflow of package flow, use
+// [CrashAfterEachWrite].
 //
-// Each subtest applies one fault to the start and to each signal:
+// TestEngine calls Engine.Start and Engine.Signal once without faults. It then repeats the calls in a subtest per fault: duplicate events,
+// workers killed after each write, lost replies, concurrent deliveries, and timers cancelled during their delivery. After each event,
+// Engine.Read must return the same value as it did without faults. Of a relay's handlers, TestEngine calls only Engine.Timer; test the
+// others with [Twice].
 //
-//   - DeliveredTwice: the event is delivered twice in a row, and again after the last event.
-//   - KilledWorkers: the worker loses its connection and its ctx after each write in turn. Another worker then gets the event.
-//   - LostReplies: the reply to each write in turn is lost.
-//   - SameAtOnce: two workers get the same event, and both read before either writes. The first write waits at most
-//     200 ms for the other worker, so replace slow calls, and share no lock between workers.
-//   - OthersAtOnce: two workers get consecutive signals in the same way. The result of either order passes.
-//   - CancelledTimers: the event cancels a timer that a worker has just claimed; see Engine.Timer.
-//
-// The engine function is called once per worker, with that worker's client. Each repetition of the workflow has a new database.
+// The engine function is called once per worker, with that worker's client. Each repetition has a new database. Workers must share no lock
+// and make no slow calls, or the subtests for concurrent deliveries will not produce a race. See docs/testing.md#faults-of-testengine.
 //
 //	func TestOrdersTolerateFaults(t *testing.T) {
 //		mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {

@@ -82,7 +82,8 @@ type writeBarrier struct {
 	released           chan struct{} // closed when all workers have arrived
 }
 
-// writeBarrierTimeout is short, because the awaited worker may need a lock that the waiting one holds.
+// writeBarrierTimeout is how long a worker's first write waits for the other worker. It is short, because the other worker may never
+// arrive: it may be blocked on a lock that the waiting worker holds.
 var writeBarrierTimeout = 200 * time.Millisecond
 
 // newHookBlockingFirstWrite returns a proxy hook that blocks one worker's first write at the barrier.

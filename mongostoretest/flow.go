@@ -18,8 +18,9 @@ func isFlowEngine(relay Relay) bool {
 	return ok
 }
 
-// anyRunCalledGoexit reports whether a workflow or step called t.Fatal or runtime.Goexit. An engine stores that as
-// the error of a retry, so the delivery succeeds. A failed read is ignored, because the next drain reports it.
+// anyRunCalledGoexit reports whether a workflow or step called t.Fatal or runtime.Goexit. An engine stores such an exit as the error of a
+// failed attempt and retries, so Drain returns no error. Without this check, RunFor would repeat the failed step for days of simulated
+// time. A failed read is ignored, because the next Drain reports the database error.
 func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
 	isGoexit := func(call flow.Pending) bool { return strings.Contains(call.Error, "called runtime.Goexit") }
 	for _, relay := range relays {
@@ -33,7 +34,7 @@ func anyRunCalledGoexit(ctx context.Context, relays []Relay) bool {
 		}
 		for _, summary := range page.Items {
 			calls := []flow.Pending{{Error: summary.Outcome}}
-			if strings.Contains(summary.ActivePath, ", ") { // of several calls, the summary has only one error
+			if strings.Contains(summary.ActivePath, ", ") { // several calls are pending, but the summary has only one error
 				if run, err := engine.Describe(ctx, summary.ID); err == nil {
 					calls = run.Pending
 				}
@@ -58,7 +59,7 @@ func formatRun(run *flow.Description) string {
 		switch selectCall, _ := runformat.ParseSelectSource(call.Name, isPending); {
 		case call.Name == runformat.StartCall, call.Name == runformat.DeadlineCall:
 			fmt.Fprintf(&b, "\n  %s at %s", call.Name, formatTime(call.Until))
-		case selectCall != "": // the Select has the timeout
+		case selectCall != "": // a source of a Select, whose own line shows the timeout
 			fmt.Fprintf(&b, "\n  %s", call.Name)
 		case runformat.IsLimitCall(call.Name):
 			fmt.Fprintf(&b, "\n  %s, waiting for a slot since %s", call.Name, formatTime(call.Since))

@@ -21,18 +21,19 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
 
-// This file inspects the limits of a flow.Engine. Each limit is an execution in a store of its own, whose timers are due
-// when a ticket has changed or a rate admits more.
+// This file inspects the limits of a flow.Engine. The limits are executions in a separate store. A limit's timer becomes due when a ticket
+// has changed, or when its rate allows further starts.
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
-// limitedQueue is the queue of an engine, if any engine has declared a limit for it.
+// limitedQueue holds the two stores of a queue that has limits: that of its runs, and that of its limits.
 type limitedQueue struct {
 	runs   *mongostore.Store
 	limits *admin.Executions
 }
 
-// limitedQueuesOf sends one command per engine. An engine declares its limits in its first Drain.
+// limitedQueuesOf returns the queues of the engines among relays that have limits. It sends one command per engine. An engine stores its
+// limits in its first Drain, so an earlier call may miss them.
 func limitedQueuesOf(ctx context.Context, relays []Relay) (queues []limitedQueue, _ error) {
 	for _, relay := range relays {
 		engine, ok := relay.(*flow.Engine)
@@ -93,7 +94,7 @@ func describeRunsThatWaitForSlots(ctx context.Context, engine *flow.Engine, list
 	return lines
 }
 
-// describeLimitTimers says when the limits will next look for tickets to admit.
+// describeLimitTimers returns a line for each limit that has a timer, with the time at which the limit next tries to admit tickets.
 func describeLimitTimers(ctx context.Context, relays []Relay) (lines []string) {
 	queues, err := limitedQueuesOf(ctx, relays)
 	for i := 0; err == nil && i < len(queues); i++ {
@@ -109,13 +110,15 @@ func describeLimitTimers(ctx context.Context, relays []Relay) (lines []string) {
 	return lines
 }
 
-// isLimitsCollection needs both underscores, because a Config.Prefix or the name of a queue may end in "limits".
+// isLimitsCollection reports whether the named collection holds the limits of a queue. The suffix includes the underscores around "limits".
+// Otherwise the runs of a queue or a Config.Prefix whose name ends in "limits" would match too.
 func isLimitsCollection(name string) bool {
 	return strings.HasSuffix(name, "_"+runformat.LimitsPrefix+"executions")
 }
 
-// onlySchedulesLimit reports whether m changes only the timers or the lease of a limit. An engine sends such writes in the
-// background and in each Drain, so their number and order vary.
+// onlySchedulesLimit reports whether m changes only the timers or the lease of a limit. An engine sends such writes in the background and
+// in each Drain, so their number and order vary. If they counted as writes, a fault at "the n-th write" would hit a different write in each
+// run of a test.
 func onlySchedulesLimit(m *proxy.Message) bool {
 	return m.Command != "insert" && isLimitsCollection(collectionOf(m)) &&
 		!slices.ContainsFunc(rawbson.ArrayValues(m.Request.Lookup("updates")), setsSnapshot)

@@ -43,14 +43,15 @@ func describePendingWork(tb testing.TB, relays []Relay) (lines []string) {
 	return lines
 }
 
-// failureContext returns the ctx for the reads that explain a failure, which may be that the test's ctx has ended.
+// failureContext returns the context for the reads that explain a test's failure. It ignores the cancellation of the test's context,
+// because that cancellation may be the cause of the failure.
 func failureContext(tb testing.TB) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(tb.Context()), 10*time.Second)
 }
 
 func formatPendingWork(ctx context.Context, relay Relay, pending admin.Pending) string {
 	if engine, ok := relay.(*flow.Engine); ok {
-		isCall := func(call flow.Pending) bool { return call.Name != runformat.DeadlineCall } // a deadline explains no failing event
+		isCall := func(call flow.Pending) bool { return call.Name != runformat.DeadlineCall } // a run's deadline explains no failure
 		if run, err := engine.Describe(ctx, pending.ID); err == nil && slices.ContainsFunc(run.Pending, isCall) {
 			return formatRun(run)
 		}

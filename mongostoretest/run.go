@@ -28,37 +28,34 @@ const (
 	// undelivered work, a message that one handler of an outbox.Bus has yet to process, or a ticket that waits for a slot.
 	maxClockAdvancesPerPendingItem = 200
 	defaultRealTimeLimit           = 2 * time.Minute // limits one RunFor or RunUntilIdle call, in real time
-	// A limit can become due just after a drain, because Start and other calls notify it in the background. Due work counts as
-	// undeliverable only after this many drains in a row have delivered nothing.
+	// maxIdleDrainsWithLimits is how many drains in a row may deliver nothing although work is due, if an engine has limits. Start and other
+	// calls make a limit's timer due from a background goroutine, possibly just after a drain. Failing the test after the first such drain
+	// would make it flaky.
 	maxIdleDrainsWithLimits = 20
 )
 
-// RunFor simulates the passing of d. It lets the relays deliver all due entries, advances the clock to the
-// next timer, retry, lease expiry or free slot of a flow.Limit, and repeats until the clock has advanced by d. Two days take
-// milliseconds. The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work
-// for another relay, pass both in the same call.
+// RunFor simulates the passing of d. Call it instead of the Run method of a flow.Engine, a mongostore.Relay or an outbox.Bus. It lets these
+// relays do all work that is due, and advances the clock to the next timer, retry, lease expiry or free slot of a flow.Limit. It repeats
+// that until the clock has advanced by d, so two days take milliseconds. The clock stands still while a handler or a step runs.
 //
-// The clock stands still while a handler or a step runs. So to test a flow.StartOptions.Timeout that interrupts a step, let the
-// step call [Clock.Advance] before it waits for its ctx. It may call flow.Engine.Cancel in the same way.
+// The clock must be the Config.Clock of the relays' stores. If one relay's handlers create work for another relay, pass both in the same
+// call.
 //
-// RunFor stops the test if deliveries never end, if a due entry is not delivered, or if a handler, workflow or step calls
-// t.Fatal. It then prints the pending entries or workflow calls with their errors. A flow.Engine also deletes the runs
-// that are past its retention, at most once per simulated hour. RunFor may take up to 2 minutes of real time.
+// RunFor stops the test if it has not finished after 2 minutes of real time, if a due entry is not delivered, or if a handler, workflow or
+// step calls t.Fatal. It then prints the pending entries or workflow calls with their errors. See docs/testing.md#using-the-fake-clock.
 func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, c.Now().Add(d), relays)
 }
 
-// RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. Some workflows never become idle,
-// for example if a timer re-arms itself each time it fires, or an engine has a schedule. RunUntilIdle therefore
-// stops the test after 200 clock advances per pending execution or waiting flow.Ticket. It does not wait for a paused execution,
-// for a workflow run that waits without a timeout, or for a ticket that the passing of time will not admit. It does advance the
-// clock to a run's flow.StartOptions.At and Timeout, so use RunFor before a signal that must arrive in time.
+// RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. It also advances the clock to a run's flow.StartOptions.At and
+// Timeout, so use RunFor before a signal that must arrive in time.
 //
-// If runs still wait for a limit when RunUntilIdle returns, [RequireNothingPending] lists them.
+// It does not wait for a paused execution, for a run that waits without a timeout, or for a flow.Ticket that the passing of time will not
+// admit. [RequireNothingPending] lists the runs that still wait for a limit.
 //
-// A blocked or failing run is retried about once per simulated minute, so RunUntilIdle reports the run's error sooner than a RunFor of
-// several days.
+// Some work never becomes idle, such as a schedule or a timer that re-arms itself each time it fires. RunUntilIdle therefore stops the test
+// after 200 clock advances per pending execution or waiting ticket.
 func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 	tb.Helper()
 	c.runUntil(tb, time.Time{}, relays)
@@ -68,7 +65,7 @@ func (c *Clock) RunUntilIdle(tb testing.TB, relays ...Relay) {
 // it continues until nothing is pending.
 func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 	tb.Helper()
-	ctx, cancel := context.WithCancelCause(tb.Context()) // with a deadline, the driver would fail shortly before it
+	ctx, cancel := context.WithCancelCause(tb.Context()) // the driver would fail before a deadline, and hide the cause
 	defer cancel(nil)
 	defer time.AfterFunc(c.effectiveRealTimeLimit(), func() { cancel(errRealTimeLimit) }).Stop()
 	for _, relay := range relays {
@@ -76,7 +73,7 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 			tb.Fatalf("mongostoretest: the store of the %T uses a different clock: set its Config.Clock to this clock", relay)
 		}
 	}
-	limited := sync.OnceValues(func() ([]limitedQueue, error) { return limitedQueuesOf(ctx, relays) }) // after the first drain
+	limited := sync.OnceValues(func() ([]limitedQueue, error) { return limitedQueuesOf(ctx, relays) }) // first called after a drain
 	for advances, maxAdvances, idleDrains := 0, 0, 0; ; {
 		delivered, err := drainRelays(ctx, relays)
 		var queues []limitedQueue
@@ -98,7 +95,7 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 				c.advanceTo(end)
 				return
 			}
-			next = end // an engine's purge is not pending work, so drain once more at the end
+			next = end // drain once more at the end, so that an engine deletes the runs that are past its retention
 		case delivered == 0 && pendingWorkShowsHandlerGoexit(tb, relays):
 			failAndListPendingWork(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
@@ -148,7 +145,8 @@ func (c *Clock) advanceTo(t time.Time) {
 	}
 }
 
-// drainRelays runs the relays in turn, until each has been drained since another last delivered anything.
+// drainRelays drains the relays in turn until none has due work. A delivery by one relay can create work for the others, so all the others
+// are drained again after it.
 func drainRelays(ctx context.Context, relays []Relay) (delivered int, _ error) {
 	for turn, drained := 0, 0; drained < len(relays); turn++ {
 		relay := relays[turn%len(relays)]

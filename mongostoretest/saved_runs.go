@@ -16,7 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/hook"
 )
 
-// runsFileFormat must be raised only for a change that earlier releases would misread. They ignore added members.
+// runsFileFormat is the version of the file that SaveRuns writes. Raise it only for a change that earlier releases would misread. Adding a
+// JSON member is no such change, because they ignore unknown members.
 const runsFileFormat = 1
 
 type runsFile[Run any] struct {
@@ -84,7 +85,7 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 		err = json.Unmarshal(bytes.TrimPrefix(text, []byte("\uFEFF")), &file)
 	}
 	switch {
-	case file.Format > runsFileFormat: // before err, because a newer format may have members of other types
+	case file.Format > runsFileFormat: // checked before err, because a newer format may fail to decode
 		tb.Fatalf("mongostoretest: %s has format %d, but this release reads only format %d; upgrade mongostore",
 			path, file.Format, runsFileFormat)
 	case err != nil:

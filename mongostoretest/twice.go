@@ -42,8 +42,8 @@ func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except
 	return h
 }
 
-// EventTwice is like [Twice], but wraps a handler that subscribes to an outbox.Bus. A transactional handler
-// is called only once, because its writes and its acknowledgement are committed in one transaction.
+// EventTwice is like [Twice], but wraps a handler that subscribes to an outbox.Bus. A transactional handler is called only once, because
+// its writes and its acknowledgement are committed in one transaction.
 func EventTwice[T outbox.Payload](tb testing.TB, store *outbox.Store, handle func(context.Context, outbox.Event[T]) error, except ...string) func(context.Context, outbox.Event[T]) error {
 	tb.Helper()
 	backend := admin.ForOutbox(store)

@@ -169,8 +169,8 @@ func (w *Weather) onReply(m *proxy.Message) proxy.Action {
 	return proxy.Pass
 }
 
-// isCommittingWrite reports whether the reply m belongs to a command that commits data: either
-// commitTransaction, or a write outside a transaction that does more than schedule a limit.
+// isCommittingWrite reports whether the command of m commits data: either commitTransaction, or a write outside a transaction. A write that
+// changes only the timers or the lease of a flow.Limit does not count; see onlySchedulesLimit.
 func isCommittingWrite(m *proxy.Message) bool {
 	if m.Command == "commitTransaction" {
 		return true
