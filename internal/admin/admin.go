@@ -1,6 +1,6 @@
-// Package admin gives the monitor, the command-line tool and mongostoretest extra queries on the stores, such
-// as a list of the statuses in use. The stores do not export these queries, to keep the public API small.
-// The package also holds the rules that the monitor and the tool share. Wording and layout stay in those programs.
+// Package admin gives the monitor, the command-line tool and mongostoretest extra queries on the stores, such as a list of the statuses in
+// use. The stores do not export these queries, to keep the public API small. The package also holds the rules that the monitor and the tool
+// share. Each program has its own wording and layout.
 package admin
 
 import (
@@ -73,7 +73,8 @@ func ForBus(bus *outbox.Bus) *Deliveries {
 	return &Deliveries{store, queries}
 }
 
-// KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config, and Adopt keeps finish times.
+// KeepStoredSettings returns a context for tools, whose Config is not that of the application. With it, Setup and Shard do not overwrite
+// the stored settings with the tool's Config, and Adopt leaves the finish times of executions unchanged.
 func KeepStoredSettings(ctx context.Context) context.Context { return hook.KeepStoredSettings(ctx) }
 
 type unreadableKey struct{}

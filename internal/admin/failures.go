@@ -9,15 +9,16 @@ import (
 
 // Released versions of otelmongostore call OldestFailure and read Failure.Since, so those must stay compatible.
 
-// Failure describes a pending entry or delivery of which an attempt has failed, crashed or been interrupted. It lasts during
-// later attempts and pauses, so that an alarm does not end before the failure does.
+// Failure describes a pending entry or delivery of which an attempt has failed, crashed or been interrupted. The entry still counts as
+// failing during a later attempt or a pause. Otherwise an alarm would clear each time that a retry begins.
 type Failure struct {
 	ID    string
 	Since time.Time // when the first attempt failed
 	Error string    // the last error of the handler; empty if there were only crashes
 }
 
-// older returns the failure that began first. One without a time is no failure: Stuck also lists slow first attempts.
+// older returns whichever of f and other began first. It ignores a Failure with a zero Since, which is an entry whose first attempt is
+// merely slow.
 func (f Failure) older(other Failure) Failure {
 	if other.Since.IsZero() || !f.Since.IsZero() && !other.Since.Before(f.Since) {
 		return f
@@ -25,7 +26,8 @@ func (f Failure) older(other Failure) Failure {
 	return other
 }
 
-// OldestFailure returns the entry that has been failing longest, or the zero value. It reads Stuck up to the first page with one.
+// OldestFailure returns the entry that has been failing longest, or the zero value. It reads the pages of stuck entries only up to the
+// first page that has a failing entry.
 func (e *Executions) OldestFailure(ctx context.Context) (oldest Failure, _ error) {
 	for cursor := ""; ; {
 		rows, next, err := e.StuckRows(ctx, cursor, 0)

@@ -14,7 +14,8 @@ import (
 // DeliveryStatuses are the statuses of an outbox delivery. Do not modify the slice.
 var DeliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
 
-// MaxHintNames limits the statuses, definitions or handlers that are read for a hint. Each costs a query.
+// MaxHintNames is how many statuses, definitions or handlers are read to suggest a name when an operator's filter matches nothing. Each
+// name costs a query.
 const MaxHintNames = 100
 
 // NamesOf returns the names in the result of a query such as Statuses, and passes on the query's error.
@@ -47,7 +48,8 @@ func (d *Deliveries) HasMatch(ctx context.Context, opts outbox.ListOptions) (boo
 	return err == nil && len(page.Items) > 0, err
 }
 
-// FindSummary returns nil if no execution has the ID, or the ID is invalid. Unlike Inspect, it fetches no data.
+// FindSummary returns the summary of an execution, or nil if the ID is invalid or no execution has it. Unlike Inspect, it does not fetch
+// the snapshot.
 func (e *Executions) FindSummary(ctx context.Context, id string) (*mongostore.Summary, error) {
 	page, err := e.List(ctx, mongostore.ListOptions{IDPrefix: id, Limit: 1}) // an ID sorts before those that extend it
 	switch {

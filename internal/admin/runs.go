@@ -14,7 +14,8 @@ import (
 
 var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
-// IsRetrying reports whether a run is blocked or has a step to retry. Unlike its status, that holds during a retry too.
+// IsRetrying reports whether a run is blocked or has a step to retry. It is also true while the next attempt executes, when the run's
+// status is not RETRYING.
 func IsRetrying(run *mongostore.Inspection) bool {
 	return run.Summary.Status == runformat.Retrying || run.Summary.FinishedAt.IsZero() && retriedCall(run).Attempts > 0
 }
@@ -29,13 +30,14 @@ func retriedCall(run *mongostore.Inspection) runformat.CallState {
 // retry. Resume also checks the run's relatives.
 func EndedWithFailedCall(snapshot []byte) bool {
 	s := runformat.Parse(snapshot)
-	// FailedSteps counts on its own, because the status may be damaged.
+	// Check FailedSteps separately, because FailedCalls depends on the status, which may be damaged.
 	return len(s.FailedSteps) > 0 || len(runformat.FailedCalls(s.Status, s.Outcome, s.FailedSteps, s.Failure)) > 0
 }
 
-// RunThatNeedsEntriesOf returns the ID of the workflow run that would wait forever if the entries of run were
-// discarded, or "" if there is none. That is run itself if it is unfinished, because only its own entry wakes it. It is
-// the parent (isParent) if run is a finished child, whose entry carries the result. e must be the store of a queue.
+// RunThatNeedsEntriesOf returns the ID of the run that would wait forever if an operator discarded the pending entries of run, or "" if
+// there is none. If run is unfinished, the result is run itself, because only its own entry can wake it. If run is a finished child of an
+// unfinished parent, the result is that parent and isParent is true, because the child's entry carries its result. e must be the store of a
+// queue.
 func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.Inspection) (id string, isParent bool, err error) {
 	switch {
 	case run.Summary.FinishedAt.IsZero():
@@ -88,8 +90,8 @@ func BlockageOf(in *mongostore.Inspection) Blockage {
 	return b
 }
 
-// HasCustomCodec reports whether the values in a queue's runs are encoded by a codec of the application. e must be
-// the store of a queue, which itself always has the default codec.
+// HasCustomCodec reports whether the application encodes the values in a queue's runs with a codec of its own. e must be the store of a
+// queue. That store always has the default codec, so HasCustomCodec compares it with the codec of the application's store.
 func (e *Executions) HasCustomCodec() bool {
 	origin, _ := e.Origin()
 	return flowSupportOf(origin).Config().Codec != flowSupportOf(e.Store).Config().Codec

@@ -14,9 +14,11 @@ import (
 
 const (
 	maxAdmissionsPerPass = 100
-	// maxExceptKeys keeps a query below MongoDB's 16 MiB. The chooser reads the waiters of any further full keys, and skips them.
+	// maxExceptKeys is how many keys without a free slot a query may exclude. It keeps the query below MongoDB's 16 MiB. If there are more
+	// such keys, the chooser reads their waiters and skips them.
 	maxExceptKeys = 50_000
-	// A page that follows one with only full keys has this many entries for each of those keys, up to maxKeysPerRead.
+	// entriesPerFullKey sizes the next query of a split limit after a page in which no key had a free slot. The next page has this many index
+	// entries for each key of that page, up to maxKeysPerRead.
 	entriesPerFullKey = 32
 )
 
@@ -121,7 +123,7 @@ func (c *ticketChooser) chooseOnePerKey(
 		// Size the next page by the number of keys in this one. Only one entry per key is needed, so a large page would be wasted on a key
 		// with thousands of waiting runs.
 		size := min(2*max(len(queues), 1), c.remainingAdmissions()+1)
-		if areAllFull && c.limit.IsSplit { // the query could not exclude them, and thousands more may follow
+		if areAllFull && c.limit.IsSplit { // only their records show that keys are full, and thousands more may follow
 			size = min(entriesPerFullKey*len(queues), maxKeysPerRead)
 		}
 		if p, err = c.readWaiters(ctx, f, size); err != nil {
@@ -193,7 +195,8 @@ func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
 	for i, q := range queues {
 		slices.SortFunc(q.tickets, func(a, b holder) int { return strings.Compare(a.Ticket, b.Ticket) })
 		if i == len(queues)-1 && !p.hasAllWaiters {
-			// This key may have unread entries. Entries sort by their oldest ticket, so after n entries only n tickets are sure to be the oldest.
+			// The page may have cut off further entries of this key, with tickets older than some that were read. Entries sort by their oldest
+			// ticket, so after n entries only the n oldest tickets are certain to precede all unread ones. Keep only those.
 			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
 		}
 	}

@@ -29,8 +29,8 @@ type runState struct {
 
 func (r runState) isFinished() bool { return runformat.IsFinished(r.status) }
 
-// hasReleased reports whether the slot of h is free. A terminated run keeps its slots while it is leased, or another step could start while
-// the run's step is still executing.
+// hasReleased reports whether the slot of h is free. A terminated run keeps its slots while it is leased, because a worker may still be
+// executing its step. Freeing them at once could let more steps execute than Concurrency allows.
 func (r runState) hasReleased(h holder) bool {
 	state, exists := r.ticketStates[h.Ticket]
 	return !exists || r.isFinished() && (state == runformat.TicketWaiting || !r.isLeased)

@@ -38,15 +38,17 @@ type limitState struct {
 
 	LongestPer longestPeriods `json:"longest_per,omitzero"`
 	IsSplit    bool           `json:"split,omitempty"`
-	// Stamp increases with each commit of a pass, and is at least PassedAt in Unix microseconds. Unlike Version, it therefore does not
-	// restart if the document is deleted. Release 4 leaves it unchanged.
+	// Stamp increases with each commit of a pass, and is at least PassedAt in Unix microseconds. Unlike Version, it therefore keeps increasing
+	// if the document is deleted and created again. Records of starts carry it, so that older starts never replace newer ones. A pass of
+	// release 4 does not update it, which is how loadLimit detects such a pass.
 	Stamp          int64         `json:"stamp,omitempty"`
 	Release4SeenAt time.Time     `json:"release4_seen_at,omitzero"`
 	Sweep          sweepPosition `json:"sweep,omitzero"`
 }
 
-// longestPeriods has the longest Quota.Per that a limit has lately had, in total and for any key. Starts are kept for that long. Otherwise
-// an operator who stops a key and then restores its quota would give it a second Rate.
+// longestPeriods has the longest Quota.Per that a limit has lately had, in total and for any key. Starts are kept for that long, even if
+// the current quota has no rate. Suppose that a key has used up its 100 starts a day, and an operator stops the key and then restores its
+// quota. If its starts had been dropped meanwhile, the key would get another 100 that day.
 type longestPeriods struct {
 	Total     time.Duration `json:"total,omitempty"`
 	PerKey    time.Duration `json:"per_key,omitempty"`
@@ -60,7 +62,8 @@ type holder struct {
 	Key     string `json:"key,omitempty"`
 	Version int64  `json:"version"`         // the version of the run in which the ticket was found
 	IsRated bool   `json:"rated,omitempty"` // the ticket counts against a rate, but its start is not recorded yet
-	// IsKeyRated means that its key's rate has counted the ticket, so the start must be recorded even if that quota changes meanwhile.
+	// IsKeyRated means that the ticket was counted against the rate of its key. Its start must then be recorded for that key, even if the
+	// key's quota has lost its rate by the time the work begins.
 	IsKeyRated bool `json:"key_rated,omitempty"`
 }
 
@@ -84,8 +87,9 @@ func (l *limitState) quotaOfKey(key string) Quota {
 	return l.Declared.PerKey
 }
 
-// noteLongestPeriods raises LongestPer to the periods of the current quotas. It first drops those of earlier quotas if their starts
-// have all expired, or one monthly override would make the limit keep the starts of every key for a month, forever.
+// noteLongestPeriods raises LongestPer to the periods of the current quotas. It first resets LongestPer if the quotas last changed so long
+// ago that all earlier starts have expired. Without the reset, one override with a monthly rate would make the limit keep every key's
+// starts for a month, even after the override is removed.
 func (l *limitState) noteLongestPeriods(now time.Time) {
 	if l.Declared == nil {
 		return
@@ -136,7 +140,7 @@ func (l *limitState) checkForDamage() error {
 	return nil
 }
 
-// deriveHeader sets the fields that follow from the others, before a commit.
+// deriveHeader sets the status and the other derived fields, including the release4Fence of a split limit. Call it before a commit.
 func (l *limitState) deriveHeader() {
 	if delete(l.Rounds, release4Fence); l.IsSplit {
 		l.Rounds = setInMap(l.Rounds, release4Fence, roundRobinPosition{})

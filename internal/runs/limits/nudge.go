@@ -53,7 +53,8 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 // Nudge asks for a pass of the limit. It never blocks.
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
-// NudgeForChanges nudges each limit whose tickets in a run differ between before and after, and names the tickets that were released.
+// NudgeForChanges nudges each limit whose tickets in a run differ between before and after. It also notes the admitted tickets that were
+// removed, for takeReleased.
 func (n *nudger) NudgeForChanges(run string, version int64, before, after []runformat.IssuedTicket) {
 	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
 	for _, t := range after {
@@ -101,7 +102,8 @@ func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	return s.latestSend
 }
 
-// NudgeAfterWrite is like Nudge, for a write that was made with ctx. A pass cannot see the write of a transaction until that commits.
+// NudgeAfterWrite is like Nudge, for a write that was made with ctx. If ctx has a transaction, an immediate pass would not see the write
+// yet. The nudge is therefore sent after the commit, or after nudgeDelayForTransaction if the commit cannot be observed.
 func (n *nudger) NudgeAfterWrite(ctx context.Context, limit string) {
 	if mongox.AfterCommit(ctx, func() { n.Nudge(limit) }) {
 		return
@@ -148,7 +150,8 @@ func (n *nudger) startTaskLocked(f func(delayCtx context.Context)) *delayedTask 
 	return t
 }
 
-// Flush sends all pending nudges without their usual delay, and waits until they are sent or ctx ends. It ignores later nudges.
+// Flush sends all pending nudges without their usual delay, and waits until they are sent or ctx ends. It does not wait for nudges that are
+// requested after the call.
 func (n *nudger) Flush(ctx context.Context) error {
 	n.mu.Lock()
 	tasks := slices.Collect(maps.Keys(n.runningTasks))

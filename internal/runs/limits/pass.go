@@ -25,8 +25,8 @@ const (
 // admissionPass holds the state of one pass, which frees the unused slots of a limit and assigns them to waiting tickets.
 //
 // Under a rate of 10 a minute, a run counts as one of the 10 as soon as a pass admits it. It stops counting a minute after a pass sees that
-// a worker has started it. If that minute began at admission, admitted runs could pile up while all workers are busy, and then begin in a
-// burst.
+// a worker has started it. If the minute began at admission instead, the limit would keep admitting 10 runs a minute while all workers are
+// busy. Those runs would later all begin at once, far above the rate.
 type admissionPass struct {
 	*passLoop
 	limit                  *limitState
@@ -90,8 +90,9 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 	return p.commitLimit(ctx, u)
 }
 
-// expireStarts drops the starts that are too old for any rate. That needs no commit, because the next pass can drop them again. But
-// if compacted moves a future start back to now, that must be stored, or each pass would move it again and delay its expiry.
+// expireStarts drops the starts that are too old for any rate. That needs no commit, because the next pass can drop them again. There is
+// one exception: compacted moves a start that is dated in the future back to now. That change must be stored, or each pass would move the
+// start to a later now, and it would keep counting against the rate.
 func (p *admissionPass) expireStarts() {
 	current := func(s startCountsByTime, q Quota, longest time.Duration) startCountsByTime {
 		kept := s.compacted(p.now, q, longest)
@@ -145,7 +146,8 @@ func (p *admissionPass) planRelease(h holder, r runState) {
 	}
 }
 
-// recordStarts adds the starts of the holders to the document. It first copies their keys' records into it, as it replaces those later.
+// recordStarts adds the starts of the holders to the document. If a key's earlier starts are in a record, it first copies them into the
+// document. Otherwise they would be lost when moveToRecords overwrites that record with the document's starts.
 func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error {
 	l := p.limit
 	var keys []string

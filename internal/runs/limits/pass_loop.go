@@ -73,7 +73,7 @@ func (loop *passLoop) run(ctx context.Context) error {
 			return nil
 		default:
 		}
-		if l = nil; p.isLimitCommitted { // only a commit proves that no other process has changed the limit; otherwise nil forces a reload
+		if l = nil; p.isLimitCommitted { // without a commit, another process may have changed the limit unnoticed, so reload it
 			l = p.limit
 		}
 	}

@@ -43,7 +43,8 @@ func (q Quota) Problem(isOverride bool) (field, reason string) {
 // quotaUsage is how much of one quota is in use: slotsHeld counts against its Concurrency, and recentStarts against its Rate.
 type quotaUsage struct{ slotsHeld, recentStarts int }
 
-// freeSlots returns how many more tickets of cost 1 q admits. The result is negative after a costly ticket, or if the quota was lowered.
+// freeSlots returns how many more tickets of cost 1 q admits. The result is negative if the usage exceeds the quota. That happens if a
+// ticket cost more than the rate had left, or if the quota was lowered.
 func (q Quota) freeSlots(u quotaUsage) int {
 	n := math.MaxInt
 	if q.Concurrency != 0 {

@@ -16,8 +16,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// This file reads and writes the records of split limits. Records share the limits' collection and use only the index on _id, because an
-// existing role may neither use a new collection nor create an index. docs/storage-format.md#the-limit describes them.
+// This file reads and writes the records of split limits. Records are stored in the limits' collection and use only the index on _id. A
+// database role that was set up before limits could split may lack the privileges for another collection or index.
+// docs/storage-format.md#the-limit describes them.
 
 // recordKind is the name of the first field of a record's _id.
 type recordKind string
@@ -30,7 +31,8 @@ const (
 
 const maxKeysPerRead = 1000
 
-// id returns the _id of a record from its key and its ticket. With fewer parts, the result sorts before all IDs that begin with them.
+// id returns the _id of a record. parts are the record's key and then its ticket ID. If some parts are omitted, the result is a lower
+// bound: it sorts before every _id that begins with the given parts.
 func (k recordKind) id(limit string, parts ...any) bson.D {
 	id := rawbson.Op(string(k), limit)
 	for i, part := range parts {
@@ -39,7 +41,7 @@ func (k recordKind) id(limit string, parts ...any) bson.D {
 	return id
 }
 
-// end returns an ID that sorts after all IDs that begin with the parts.
+// end returns an upper bound, which sorts after every _id that begins with the given parts.
 func (k recordKind) end(limit string, parts ...any) bson.D {
 	return k.id(limit, append(parts, bson.MaxKey{})...)
 }
@@ -48,7 +50,7 @@ func idRange(from, before bson.D) bson.D {
 	return rawbson.Op("_id", bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}})
 }
 
-// from selects a limit's records, beginning at the ID with the parts.
+// from returns a filter for the limit's records of this kind, from id(limit, parts...) onwards.
 func (k recordKind) from(limit string, parts ...any) bson.D {
 	return idRange(k.id(limit, parts...), k.end(limit))
 }
@@ -81,7 +83,8 @@ func (k recordKind) deletes(limit string, holders []holder) (writes []mongo.Writ
 	return writes
 }
 
-// startsUpserts returns the writes that copy l.KeyStarts to records. $max compares the stamps, so a delayed write replaces no newer starts.
+// startsUpserts returns the writes that copy l.KeyStarts to records. They use $max on a document whose first field is the limit's Stamp. So
+// a write that arrives late, from an earlier pass, cannot overwrite the newer starts of a later pass.
 func startsUpserts(l *limitState) (writes []mongo.WriteModel) {
 	for key, s := range l.KeyStarts {
 		writes = append(writes, upsertRecord(startsRecords.id(l.ID, key), rawbson.Op("$max", startsField(l.Stamp, s))))
@@ -109,7 +112,8 @@ func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error
 
 // recordStore reads the records of a loaded limit. Unless the limit is split, it finds none and sends no command.
 //
-// No read misses the record of an entry that had left the loaded document; see LatestReader.
+// If a holder or a key's starts were moved to a record before the limit was loaded, every read must find that record, or the pass would
+// count too little and exceed a quota. The reads therefore use LatestReader, which never returns data older than the load.
 type recordStore struct {
 	set      *Set
 	limit    *limitState
@@ -150,7 +154,8 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.
 //
-// The records of a split limit remain after a downgrade to release 4, so the next upgrade splits the limit again at once.
+// If an operator downgrades to release 4 and rebuilds the limit, its records remain. After the next upgrade, they mark the limit as split
+// again at once.
 func (rs recordStore) updateSplit(ctx context.Context) error {
 	ranges := bson.A{holderRecords.from(rs.limit.ID), startsRecords.from(rs.limit.ID), recheckRecords.from(rs.limit.ID)}
 	rs.limit.IsSplit = true
@@ -159,7 +164,8 @@ func (rs recordStore) updateSplit(ctx context.Context) error {
 	return err
 }
 
-// readStarts returns the recorded starts of those keys that the document does not list. The records of the others are outdated.
+// readStarts returns the starts in the records of the keys. It skips the keys in limit.KeyStarts, because the document's starts are newer
+// than their records.
 func (rs recordStore) readStarts(ctx context.Context, keys []string) (map[string]startCountsByTime, error) {
 	byKey := map[string]startCountsByTime{}
 	var ids bson.A
@@ -188,7 +194,7 @@ func (rs recordStore) readStarts(ctx context.Context, keys []string) (map[string
 func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Raw) (startCountsByTime, error) {
 	l, op := rs.limit, rawbson.Op
 	stamp, _ := rawbson.WholeNumber(rawbson.LookupNested(record, "starts", "stamp"))
-	l.Stamp = max(l.Stamp, stamp) // a rebuilt document can have a lower stamp, with which no move could replace the record
+	l.Stamp = max(l.Stamp, stamp) // a rebuilt limit can have a lower stamp, and startsUpserts would then never replace this record
 	var stored startCountsByTime
 	if json.Unmarshal([]byte(rawbson.String(rawbson.LookupNested(record, "starts", "counts"))), &stored) != nil || len(stored) == 0 {
 		reason := fmt.Sprintf("of key %q are unreadable, so its rate counts as used up for one period", key)
@@ -205,7 +211,7 @@ func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Ra
 }
 
 // countHolders counts the matching holder records, grouped by an expression. It leaves out the holders that are still in the document,
-// as they are after an interrupted move.
+// which would otherwise count twice. A holder is in both places if moveToRecords was interrupted.
 func (rs recordStore) countHolders(ctx context.Context, filter bson.D, groupBy string) (counts map[string]int, _ error) {
 	op, inDocument := rawbson.Op, bson.A{}
 	for _, h := range rs.limit.Holders {

@@ -53,8 +53,9 @@ func Open(runs *mongostore.Store) (*Set, error) {
 	return internalsOf(store).InstallFlusher(s).(*Set), nil
 }
 
-// storeNudge makes the limit's timer due. If the limit is split, it first stores a recheck of each released holder, because a pass does not
-// read the runs of all recorded holders.
+// storeNudge makes the limit's timer due. released lists the holders whose tickets have been removed. If the limit is split, storeNudge
+// first stores a recheck record for each of them. A pass checks only a few of the holders that are in records, so without a recheck a freed
+// slot could stay unused for hours.
 func (s *Set) storeNudge(ctx context.Context, name string, released []holder) error {
 	store := internalsOf(s.limitStore)
 	if len(released) > 0 {
@@ -197,7 +198,7 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 		return nil, err
 	}
 	l.noteLongestPeriods(s.now())
-	if l.PassedAt.UnixMicro() > l.Stamp { // that pass may be long ago, although release 4 still runs, because an idle limit has none
+	if l.PassedAt.UnixMicro() > l.Stamp { // release 4 made the last pass; use now, not PassedAt, as it may still serve an idle limit
 		l.Release4SeenAt = s.now()
 	}
 	return l, l.checkForDamage()

@@ -11,12 +11,14 @@ import (
 // This file moves holders and starts from a limit's document to records, so that the cost of a pass does not grow with their number.
 //
 // The invariant: each ticket with a slot is in the document or has a record. A key's starts are in the document if it lists the key, and
-// otherwise in the key's record. Usage grows only by a commit of the document, so a pass whose commit succeeds has missed none.
+// otherwise in the key's record. Holders and starts are added only by a commit of the document. So if a pass's commit succeeds, no other
+// pass has added any since it loaded the limit, and it has counted them all.
 
-// splitThresholds are the sizes above which entries move to records.
+// splitThresholds are the sizes above which a limit's entries, which are its holders and its keys with starts, move to records. A small
+// limit is cheaper without records. planMove decides which holders are movable.
 type splitThresholds struct {
-	holders, keys int // movable holders, or keys with starts, before a limit is split. A smaller limit is cheaper without records
-	entries       int // movable holders and keys that a split limit collects, so that they share the writes of a move
+	holders, keys int // a limit is split once it has more movable holders than this, or more keys with starts than this
+	entries       int // a split limit moves its entries once it has more than this, so that they share the writes
 	activeHolders int // up to this many holders, only those of suspended runs are movable. The others usually end soon
 }
 
@@ -25,16 +27,20 @@ var defaultSplitThresholds = splitThresholds{holders: 100, keys: 1000, entries: 
 // SplitAtAnySize makes each pass move all that it can, so that a test reaches the records with a few runs. Call it before the first pass.
 func (s *Set) SplitAtAnySize() { s.thresholds = splitThresholds{} }
 
-// release4GracePeriod is how long after finding a pass of release 4 a limit is split only if its document is full, which stops that
-// release anyway. A rolling deploy and its rollback therefore keep every engine working.
+// release4GracePeriod is how long a large limit stays unsplit after a pass of release 4 was seen. Release 4 cannot serve a split limit, so
+// splitting during a rolling deploy would break the old engines and a rollback. A limit whose document is full is split regardless, because
+// release 4 admits nothing then either.
 const release4GracePeriod = 24 * time.Hour
 
-// release4Fence is a key of Rounds in a split limit. Release 4 expects a number there, so it fails to decode the limit, quotes this text in
-// its error, and admits nothing. A quota that admits nothing would not do, because its SetQuota or a restart would replace that.
+// release4Fence is a key that a split limit has in Rounds, to stop release 4 from serving it. That release does not count the records, and
+// so would exceed the quotas. It expects the keys of Rounds to be numbers, so it fails to decode the limit and quotes this text in its
+// error. Storing a quota that admits nothing would not suffice, because SetQuota or a restart of release 4 would replace that quota.
 const release4Fence = "(this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit)"
 
-// planMove reports whether this pass must call moveToRecords, and with which holders. If the limit must be split first, it leaves the move
-// to the next pass. Until the split is stored, nudges name no released tickets, so the runs must be read again after it.
+// planMove reports whether this pass must call moveToRecords, and with which holders. If the limit is not split yet but should be, planMove
+// only sets IsSplit, and leaves the move to the next pass. The reason is that nudges store recheck records only once the split is
+// committed. A holder that was released just before that commit would otherwise be moved to a record, and keep its slot until a sweep finds
+// it.
 func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movable []holder, mustMove bool) {
 	l, above := p.limit, p.limits.thresholds
 	for _, h := range l.Holders {
@@ -58,7 +64,8 @@ func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movab
 }
 
 // moveToRecords writes records for the holders and for all starts of keys, and then removes these from the document. The pass must have
-// committed the limit, so that no other starts can have the same stamp.
+// committed the limit first. That makes l.Stamp unique to these starts, so a concurrent pass cannot write different starts with the same
+// stamp.
 func (p *admissionPass) moveToRecords(ctx context.Context, movable []holder) error {
 	l := p.limit
 	if err := p.limits.writeRecords(ctx, append(holderRecords.upserts(l.ID, movable), startsUpserts(l)...)); err != nil {

@@ -30,7 +30,8 @@ func (s startCountsByTime) add(n int, now time.Time, per time.Duration) startCou
 	return s.appendOrMerge([2]int64{roundUpToMillis(now), int64(n)}, per)
 }
 
-// appendOrMerge merges entry into the last one unless it is in a later bucket. The result has the later time, so no start expires early.
+// appendOrMerge appends entry if it falls in a later bucket than the last entry, and otherwise merges the two. A merged entry has the later
+// of the two times, so that no start expires early.
 func (s startCountsByTime) appendOrMerge(entry [2]int64, per time.Duration) startCountsByTime {
 	if last := len(s) - 1; last >= 0 && endOfBucket(s[last][0], per) >= entry[0] {
 		s[last] = [2]int64{max(s[last][0], entry[0]), s[last][1] + entry[1]}
@@ -39,9 +40,12 @@ func (s startCountsByTime) appendOrMerge(entry [2]int64, per time.Duration) star
 	return append(s, entry)
 }
 
-// compacted returns the starts that count against q, or against a rate with the period longest. Those that count only against the latter
-// share its larger buckets. Starts far in the future move back to now: a wrong clock has recorded them, or release 4, which dates them at
-// the end of their bucket, before Per was shortened.
+// compacted returns s without the starts that have expired both for q and for a rate with the period longest. Starts that have expired only
+// for q are merged into the larger buckets of longest.
+//
+// A start that is dated far in the future is moved back to the current bucket, or it would use up the rate for too long. Such a start comes
+// from a process with a wrong clock. It can also come from release 4, which dates a start at the end of its bucket, if Per has been
+// shortened since.
 func (s startCountsByTime) compacted(now time.Time, q Quota, longest time.Duration) (kept startCountsByTime) {
 	per := cmp.Or(q.Per, longest)
 	latest := endOfBucket(roundUpToMillis(now), per)

@@ -13,9 +13,11 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// This file deletes the records of released holders and of expired starts. Neither ever counts again, so no deletion needs a commit.
+// This file deletes the records of released holders and of expired starts. Such a record can never count against a quota again, so it is
+// safe to delete without a commit of the limit.
 
-// A pass sweeps at most once per sweepInterval, and a fixed number of records, so that its cost does not depend on the size of the limit.
+// A sweep checks the next few records of a split limit, to find expired starts and released holders whose nudge was lost. It happens at
+// most once per sweepInterval and covers a fixed number of records, so that the cost of a pass does not depend on the size of the limit.
 const (
 	sweepInterval   = 4 * time.Second // less than defaultPollEvery, so that each poll for waiting tickets sweeps
 	holdersPerSweep = 200
@@ -30,8 +32,11 @@ type sweepPosition struct {
 	StartsKey    string    `json:"starts_key,omitempty"`
 }
 
-// reconcileRecords frees the slots of recorded holders whose tickets are gone. It checks those that a nudge has named, and those at which
-// the sweep has arrived. It must be called before the runs of the document's holders are read, because it ignores nudges for those.
+// reconcileRecords frees the slots of recorded holders whose tickets are gone. It checks the holders that a nudge has reported as released,
+// and the next holders of the sweep.
+//
+// It consumes the reports for the holders in the document too, but ignores them. So it must be called before the runs of those holders are
+// read. Otherwise a holder that is released between the two could be moved to a record, where only the sweep would find it.
 func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 	l, released := p.limit, p.limits.takeReleased(p.limit.ID)
 	if l.Stamp == 0 { // the document is new or was rebuilt, and its predecessor may have left records
@@ -40,7 +45,7 @@ func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 	if err != nil || !l.IsSplit {
 		return err
 	}
-	if !l.mayLimitConcurrency() { // no ticket waits for their slots
+	if !l.mayLimitConcurrency() { // holders block no ticket then, so leave their records to the sweep
 		released = nil
 	}
 	rechecks, err := p.records.list(ctx, recheckRecords.from(l.ID), 0, math.MaxInt32)
@@ -90,7 +95,8 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 	if len(holders) == 0 && len(p.limit.Holders) <= p.limits.thresholds.holders && len(p.limit.KeyStarts) <= p.limits.thresholds.keys {
 		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
 	}
-	// A full sweep of a large limit takes hours, so also check holders for whose slots tickets wait. A map yields its keys in varying order.
+	// A full sweep of a large limit takes hours. So also check the holders of full keys, because tickets are waiting for their slots. Go's
+	// random order of map iteration selects different keys each time.
 	keys := slices.Collect(maps.Keys(p.wereFull))
 	if len(keys) == 0 {
 		return holders, nil
@@ -109,7 +115,8 @@ func (p *admissionPass) deleteExpiredStarts(ctx context.Context) error {
 	if l.Sweep.StartsKey = ""; len(next) > 0 {
 		l.Sweep.StartsKey, before = next[0].Key, startsRecords.id(l.ID, next[0].Key)
 	}
-	// Count back from the stored time of the last pass, not from now. Per may have been lengthened since the limit was loaded.
+	// Compute the expiry from PassedAt, not from now. An operator may have lengthened Per since the limit was loaded, and the starts that have
+	// expired since then under the old Per would count again.
 	isExpired := bson.E{Key: "starts.latest", Value: rawbson.Op("$lt", l.PassedAt.Add(-l.LongestPer.PerKey).UnixMilli())}
 	return p.limits.writeRecords(ctx, []mongo.WriteModel{mongo.NewDeleteManyModel().SetFilter(append(idRange(from, before), isExpired))})
 }

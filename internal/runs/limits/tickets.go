@@ -30,7 +30,8 @@ func NewTicketID(now time.Time) string {
 
 const costSeparator = "x"
 
-// WithCost appends a cost above 1 to a ticket ID. Index entries and holders then carry the cost, even if an earlier release rewrites them.
+// WithCost appends a cost above 1 to a ticket ID. The cost is part of the ID so that it survives when an earlier release, which drops
+// unknown fields, rewrites an index entry or a holder.
 func WithCost(id string, cost int) string {
 	if cost <= 1 {
 		return id

@@ -9,8 +9,9 @@ import (
 
 // This file adds the records of a split limit to a limitUsage. A pass reads only the records that its quotas need, for the keys that wait.
 
-// fullKeys has the keys for which a pass has found waiting tickets but no free slot, with their starts. The next pass excludes those that
-// are still full from its queries. It would otherwise find them one after another, each behind the backlog of the previous one.
+// fullKeys holds the keys of a split limit for which a pass has found waiting tickets but no free slot, with their recent starts. The next
+// pass checks these keys first, and excludes those that are still full from its queries for waiters. Without this cache, every pass would
+// have to discover the full keys again, with up to one query for each.
 type fullKeys map[string]startCountsByTime
 
 func (u *limitUsage) fullKeysAmong(keys []string) (full fullKeys) {
@@ -22,7 +23,8 @@ func (u *limitUsage) fullKeysAmong(keys []string) (full fullKeys) {
 	return full
 }
 
-// addRecordsBeforeChoice completes the usage of the total quota and of the keys that were full. It returns the keys that still are.
+// addRecordsBeforeChoice adds the records that a pass needs before it chooses tickets: the holders that count against the total quota, and
+// the records of the keys in wereFull. It returns those of the keys that still have no free slot.
 func (u *limitUsage) addRecordsBeforeChoice(ctx context.Context, wereFull fullKeys) (stillFull []string, _ error) {
 	if u.limit.totalQuota().Concurrency > 0 {
 		if err := u.addRecordsToTotal(ctx); err != nil {
@@ -30,7 +32,8 @@ func (u *limitUsage) addRecordsBeforeChoice(ctx context.Context, wereFull fullKe
 		}
 	}
 	for key, s := range wereFull {
-		// Starts are never taken back. If the known ones still use up the rate, reading the key's records cannot free a slot.
+		// A start stops counting only when it expires. So if the cached starts still use up the key's rate, the key is certainly full, and its
+		// records need not be read.
 		if q := u.limit.quotaOfKey(key); q.Rate > 0 && u.limit.KeyStarts[key] == nil && s.countedBy(u.now, q).count() >= q.Rate {
 			u.addKeyStarts(key, s)
 			u.isKeyRead = setInMap(u.isKeyRead, key, true)
@@ -47,7 +50,7 @@ func (u *limitUsage) addRecordsToTotal(ctx context.Context) error {
 	return err
 }
 
-// addRecordsOfKeys makes freeSlotsForKey exact for the keys.
+// addRecordsOfKeys adds the holders and starts in the keys' records to u. Until then, freeSlotsForKey can be too high for these keys.
 func (u *limitUsage) addRecordsOfKeys(ctx context.Context, keys []string) error {
 	keys = u.takeUnreadKeys(keys)
 	withConcurrency := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return u.limit.quotaOfKey(key).Concurrency <= 0 })

@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Action is an action that has a record. It has the fields of flow.ActionInfo.
+// Action describes an action that has a record, which is a checkpoint of KindAction. It has the fields of flow.ActionInfo.
 type Action struct{ Step, Action, State string }
 
 // HasActions reports whether any action has a record.
@@ -19,7 +19,7 @@ func (h *History) HasActions() bool {
 	return len(h.actionRecords) > 0
 }
 
-// IsKept reports whether a Keep has named the step.
+// IsKept reports whether a call of flow.Keep covers the step, so that its action must not be undone.
 func (h *History) IsKept(step string) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -45,13 +45,13 @@ func (h *History) Actions(status string, run *runformat.GenerationState) (action
 			state = runformat.ActionFailed
 		case h.byName[runformat.UndoKind.Call(step)] != nil:
 			state = runformat.ActionUndone
-		case isDecided[step]: // the decision overrides a Keep that a former lease holder has stored too late
+		case isDecided[step]: // the committed decision to undo overrides a Keep that a former lease holder stored afterwards
 			state = runformat.ActionUndoing
 		case h.keptSteps[step], outcome != nil && status == runformat.Done:
 			state = runformat.ActionKept
 		case isDecided != nil, status == runformat.Done, status == runformat.Cancelled,
 			outcome == nil && status == runformat.Failed && run.FailedIn == run.Generation && !run.WasResumed():
-			continue // a former lease holder has stored the record too late, and has made no attempt
+			continue // a former lease holder stored the record after the run's outcome was decided, and never executed the action
 		}
 		actions = append(actions, Action{Step: step, Action: record.Action, State: state})
 	}

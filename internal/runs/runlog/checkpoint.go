@@ -20,7 +20,8 @@ const (
 	KindSignal    = "signal"
 	KindTimeout   = "timeout"
 	KindCancelled = "cancelled"
-	// Earlier releases refuse a run with one of these kinds, which keeps them from finishing it without its undos.
+	// Actions have kinds of their own so that a release without actions rejects the run as damaged. Such a release could otherwise end a
+	// failed run without undoing its actions.
 	KindAction = "action"
 	KindKeep   = "keep"
 )
@@ -63,7 +64,7 @@ func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 type Checkpoint struct {
 	Name, Kind, Message string
 	Data                runformat.Payload
-	Signal              int64 // the number of the signal that the call consumed
+	Signal              int64 // the sequence number of the signal that the call consumed
 	StreamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
 	At                  time.Time
@@ -140,7 +141,8 @@ func parsePayload(data bson.RawValue) (p runformat.Payload) {
 	return p
 }
 
-// parseCheckpoint returns ErrDamaged for an unknown kind, because a guess could repeat or skip an effect.
+// parseCheckpoint decodes a checkpoint's document. It returns ErrDamaged for an unknown kind, because a replay that guessed the call's
+// outcome could repeat or skip an effect.
 func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	text := func(path ...string) string { s, _ := doc.Lookup(path...).StringValueOK(); return s }
 	number := func(field string) int64 { n, _ := rawbson.WholeNumber(doc.Lookup(field)); return n }

@@ -76,8 +76,9 @@ func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History
 	return h, s.addWhenDurable(ctx, h, missing)
 }
 
-// readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's remaining checkpoints
-// match the count and checksum in known. They may not, because a former lease holder can insert a checkpoint with any seq.
+// readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's remaining checkpoints match the count
+// and checksum in known. They can differ, because a process that has lost its lease can still insert a checkpoint, with a seq that known
+// seems to cover. The caller must then read the whole history.
 func (s *Store) readBeyond(ctx context.Context, g GenerationID, known historySummary) (beyond []*Checkpoint, agrees bool, err error) {
 	op := rawbson.Op
 	gaps := slices.AppendSeq([]int{}, maps.Keys(known.gaps))
@@ -141,8 +142,9 @@ func (s *Store) ReadConsumedSignals(ctx context.Context, g GenerationID, first i
 	return consumed, nil
 }
 
-// addWhenDurable adds checkpoints that a query has returned to h. A standalone server shows another process's insert
-// before journaling it, and a replay must not act on a result that a server crash can still lose.
+// addWhenDurable adds checkpoints that a query has returned to h, once they are durable. A standalone server returns another process's
+// insert before it is in the journal. If a replay acted on such a result and the server then crashed, the step would run again and could
+// return a different result.
 func (s *Store) addWhenDurable(ctx context.Context, h *History, read []*Checkpoint) error {
 	if len(read) == 0 {
 		return nil
@@ -199,7 +201,7 @@ func (s *Store) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
 	})
 }
 
-// findAll reads whole documents if projection is nil.
+// findAll returns all documents that match a filter on _id. A nil projection selects whole documents.
 func (s *Store) findAll(ctx context.Context, filter, projection bson.D) ([]bson.Raw, error) {
 	return s.query(ctx, findByID(filter, projection, options.Find()))
 }
@@ -226,7 +228,8 @@ func (r checkpointReader) Probe(ctx context.Context, g GenerationID) error {
 	return err
 }
 
-// SendBatch reads only the cursor's first batch. If that is incomplete, each request is sent again on its own.
+// SendBatch reads the checkpoints of several generations with one query. It reads only the cursor's first batch. If there are more results,
+// it asks for each request to be sent again on its own.
 func (r checkpointReader) SendBatch(ctx context.Context, requests []GenerationID, _ time.Duration) []batch.Result[[]bson.Raw] {
 	filters := make(bson.A, len(requests))
 	for i, g := range requests {

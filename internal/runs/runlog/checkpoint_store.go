@@ -30,7 +30,7 @@ type Store struct {
 	series       *batch.Group[[]bson.Raw, struct{}]
 	reads        *batch.Group[GenerationID, []bson.Raw]
 	storedCount  atomic.Int64
-	isReadOnly   atomic.Bool // the server has denied a reader of a stream an update
+	isReadOnly   atomic.Bool // the database user may not write; see countJournaled
 }
 
 // NewStore returns the store for the queue that has the given runs.
@@ -45,18 +45,18 @@ func NewStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store,
 	return s
 }
 
-// MaxBatchedCheckpointBytes keeps a large insert from delaying a batch.
+// MaxBatchedCheckpointBytes is the size above which a checkpoint is inserted on its own, so that it does not delay the others in a batch.
 const MaxBatchedCheckpointBytes = 64 << 10
 
-// insertRetryPeriod is long enough for a failover to finish.
+// insertRetryPeriod is how long a failed insert is retried. It is long enough for a failover to finish.
 const insertRetryPeriod = 30 * time.Second
 
 func insertRetryDelay(try int) time.Duration {
 	return time.Duration(min(try, 10)) * 50 * time.Millisecond
 }
 
-// Insert stores cp durably, unless its name is taken: the first insert wins. It returns cp itself if cp has won, and the
-// stored checkpoint otherwise.
+// Insert stores cp durably, unless the generation already has a checkpoint with that name. It returns cp itself if cp is the stored
+// checkpoint, and otherwise the one that another process stored first.
 func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Checkpoint, error) {
 	doc := cp.Marshal(g)
 	stored, err := s.insertDocument(ctx, g, cp.Name, doc)
@@ -69,9 +69,11 @@ func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Ch
 	return parseCheckpoint(g, stored)
 }
 
-// insertDocument inserts a checkpoint or a chunk, and returns the document that has its name. It retries for insertRetryPeriod,
-// unless the server rejects the write. The period restarts if doc was not sent while other inserts succeeded, because doc was
-// then only queued behind them. It also restarts while the server sheds load, to which a repeated step would only add.
+// insertDocument inserts a checkpoint or a chunk, and returns the document that is stored under the name, which may be another process's.
+// It retries for insertRetryPeriod, unless the server rejects the write.
+//
+// Giving up would make the step run again, so the period restarts in two cases. If doc was never sent while other inserts succeeded, it was
+// only queued behind them. If the server is overloaded, repeating the step would add to its load.
 func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
 	began, mayBatch := time.Now(), len(doc) <= MaxBatchedCheckpointBytes
 	var backoff mongox.Backoff
@@ -109,7 +111,8 @@ func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bso
 	return s.Coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
 }
 
-// ErrResultReplaced means that another process has stored the checkpoint of a step whose result was queued here.
+// ErrResultReplaced means that another process has stored a checkpoint for a step first, while this process had already passed its own,
+// unstored result of that step on to later steps.
 var ErrResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
 
 // InsertInOrder stores a series of checkpoints durably, each only after those before it. It stops with ErrResultReplaced at a
@@ -119,7 +122,8 @@ func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Che
 		s.storedCount.Add(1)
 		return nil
 	}
-	// Any prefix may be stored, or may still arrive. insert recognizes those checkpoints, and retries the others.
+	// The failed command may have stored the first few checkpoints, or may still do so. Insert treats a checkpoint that is already stored as a
+	// success, so it is safe to insert each again.
 	for _, cp := range series {
 		if stored, err := s.Insert(ctx, g, cp); err != nil {
 			return err
@@ -130,8 +134,9 @@ func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Che
 	return nil
 }
 
-// tryInsertInOrder sends one command. Behind a router, runs do not share it: the router would visit their shards one after the
-// other, and continue after a write concern error. The checkpoints of one run are on one shard, which gets them in one command.
+// tryInsertInOrder inserts the series with one command, which concurrent runs may share. On a sharded cluster they do not share it, because
+// the router would visit their shards one after the other, and would continue after a write concern error. The checkpoints of one run are
+// all on one shard, so a command for one run has neither problem.
 func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
 	docs, size := make([]bson.Raw, len(series)), 0
 	for i, cp := range series {

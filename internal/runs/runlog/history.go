@@ -9,15 +9,16 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// History holds checkpoints of one generation that are known to be durable. During an activation it also holds those
-// in the pipeline, so it may be cached only after the activation's commit. It is safe for concurrent use.
+// History holds checkpoints of one generation that are known to be durable. During an activation, it also holds the checkpoints that are
+// still queued for writing. A crash or an error can lose those, so a History may be cached only after the activation's commit. It is safe
+// for concurrent use.
 type History struct {
 	ID GenerationID
 
 	mu              sync.RWMutex
 	byName          map[string]*Checkpoint
 	consumedSignals map[int64]bool
-	begunItems      map[string]int // the highest checkpoint.BegunItems, by MapName
+	begunItems      map[string]int // the highest Checkpoint.BegunItems, by MapName
 	LastSeq         int            // the highest Seq; read it only before the history is shared
 	bytes           int
 	actionRecords   []*Checkpoint
@@ -36,7 +37,7 @@ func NewHistory(g GenerationID, checkpoints []*Checkpoint) *History {
 // checkpointOverheadBytes is the memory of a checkpoint and its map entries, apart from texts and data.
 const checkpointOverheadBytes = 256
 
-// Add adds cp, unless its name is taken.
+// Add adds cp, unless h already has a checkpoint with that name.
 func (h *History) Add(cp *Checkpoint) (isNew bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -106,14 +107,15 @@ func (h *History) HasConsumedAnyUpTo(last int64) bool {
 	return false
 }
 
-// All returns the checkpoints by name, in a map of the caller's own.
+// All returns the checkpoints by name, in a new map that the caller may modify.
 func (h *History) All() map[string]*Checkpoint {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return maps.Clone(h.byName)
 }
 
-// Clone returns a copy for a dry run, which needs only the checkpoints.
+// Clone returns a copy for a dry run, which replays a workflow without executing steps. The copy omits the consumed signals, LastSeq and
+// the size, which a dry run does not need.
 func (h *History) Clone() *History {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -123,7 +125,8 @@ func (h *History) Clone() *History {
 	}
 }
 
-// historySummary describes the checkpoints that need not be read again: those up to LastSeq, apart from gaps.
+// historySummary describes the checkpoints of a cached History, so that the server can return only the others. It covers those with a seq
+// up to lastSeq, apart from gaps.
 type historySummary struct {
 	lastSeq int
 	gaps    map[int]bool // the values of seq that are reserved for the results of unfinished children
@@ -151,8 +154,8 @@ func (h *History) summary() historySummary {
 // Smaller histories are not cached, because a full read is cheap and can be batched with the reads of other runs.
 const minCachedHistoryBytes = 16 << 10
 
-// HistoryCache keeps the histories of an engine's most recently executed runs, up to MaxBytes. It only saves
-// transfers: ReadHistory checks each against the server. It is safe for concurrent use.
+// HistoryCache keeps the histories of an engine's most recently executed runs, up to MaxBytes. A stale entry is harmless, because
+// ReadHistory checks each cached history against the server. It is safe for concurrent use.
 type HistoryCache struct {
 	MaxBytes int
 
@@ -174,7 +177,8 @@ func (c *HistoryCache) Size() int {
 	return c.bytes
 }
 
-// Take removes the history of a generation from the cache and returns it, or nil. Thus no two activations share a history.
+// Take removes the history of a generation from the cache and returns it, or nil. The removal ensures that no two activations share a
+// history.
 func (c *HistoryCache) Take(g GenerationID) *History {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -210,7 +214,7 @@ func (c *HistoryCache) remove(run string) *History {
 	return cached.History
 }
 
-// withKey sets a key of m, which may be nil.
+// withKey sets m[key] to value and returns m. It allocates the map if m is nil.
 func withKey[K comparable, V any](m map[K]V, key K, value V) map[K]V {
 	if m == nil {
 		return map[K]V{key: value}

@@ -19,8 +19,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// OrphanCleaner deletes orphans: the checkpoints of generations that no run has, and likewise logs. The engines that
-// share a queue's store also share its cleaner.
+// OrphanCleaner deletes orphans, which are checkpoints and logs to which no run refers any more, for example after the run was deleted. The
+// engines that share a queue's store also share its cleaner.
 type OrphanCleaner struct {
 	checkpoints *Store
 	scheduleIDs func(context.Context, []string) ([]string, error)
@@ -34,7 +34,8 @@ func InstallOrphanCleaner(s *Store, scheduleIDs func(context.Context, []string) 
 	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s, scheduleIDs: scheduleIDs}).(*OrphanCleaner)
 }
 
-// SelectKept implements hook.PurgeHook. Without its finished run, a stopped schedule would start again with the next engine.
+// SelectKept implements hook.PurgeHook. It keeps the runs that hold the state of schedules. If Purge deleted the finished run of a stopped
+// schedule, the next engine to start would create the schedule again.
 func (c *OrphanCleaner) SelectKept(ctx context.Context, ids []string) ([]string, error) {
 	return c.scheduleIDs(ctx, ids)
 }
@@ -52,7 +53,8 @@ func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
 
-// documentSets returns the kept generations and the log of a run. It leaves out those whose ObjectID is zero.
+// documentSets returns the documents to which a run refers: its log, its current generation and the generations of its kept periods. It
+// leaves out a generation whose ObjectID is zero.
 func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, generation := range run.KeptGenerations() {
 		if !generation.IsZero() {
@@ -65,7 +67,8 @@ func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	return sets
 }
 
-// orphanSets returns the documents of run.Orphans. An orphan may also name a log that Erase has dropped, but the current log stays.
+// orphanSets returns the checkpoints and the log of each generation in run.Orphans. Logs are included because Erase lists a dropped log
+// there. The run's current log is left out, because a log outlives the generation that created it.
 func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, orphan := range run.Orphans {
 		if sets = append(sets, GenerationID{orphan, id}); orphan != run.Stream.Origin {
@@ -75,8 +78,9 @@ func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 	return sets
 }
 
-// readGenerations returns the runs that exist, with only the members that name generations. To avoid transferring snapshots, the server
-// searches their text. The run's own "generation" must therefore precede its labels and its parent link.
+// readGenerations returns those of the runs that exist, by ID. It fills in only the fields that refer to generations. To avoid transferring
+// whole snapshots, the server searches their JSON text for the first member named "generation". So the run's own member must precede its
+// labels and its parent link, which can contain the same name.
 func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]*runformat.State, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField, orphansField)
@@ -95,7 +99,8 @@ func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[
 	return runs, nil
 }
 
-// deleteIfOrphaned deletes each of the sets that no run has, and returns the others. A run that cannot be read keeps its sets.
+// deleteIfOrphaned deletes each of the sets to which its run does not refer, and returns the others. If a run is damaged or cannot be read,
+// its sets are not deleted.
 func (c *OrphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
 	if len(sets) == 0 {
 		return nil, nil
@@ -136,7 +141,8 @@ func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 	return orphans, kept, cmp.Or(errs...)
 }
 
-// confirmOrphan loads the set's run, because the text search of readGenerations can be wrong about a damaged snapshot.
+// confirmOrphan decodes the whole run to confirm that it does not refer to set. The text search of readGenerations can misread a damaged
+// snapshot, and deleting on that basis would destroy the checkpoints of a run that an operator can still repair.
 func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (bool, error) {
 	var r storedRun
 	switch err := c.checkpoints.runs.Load(ctx, set.owner().Run, &r); {
@@ -154,7 +160,7 @@ func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (boo
 // maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
 const maxGenerationsPerDelete = 100
 
-// Delete removes generations and logs that no run has any more. If that fails, the next scan covers them.
+// Delete removes the given orphans without checking them. If that fails, the next scan covers them.
 func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) error {
 	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
 		filters := make([]bson.D, len(sets))
@@ -176,8 +182,8 @@ func (c *OrphanCleaner) DeleteOrphans(ctx context.Context, id string, run *runfo
 
 // DeleteRun removes the checkpoints, the log and the orphans of a run that has been deleted, or that Erase has given an empty generation.
 //
-// The run must be deleted first, and an activation checks its run again after reading the checkpoints. Otherwise a stalled engine could
-// find the run without its checkpoints, and repeat its steps.
+// The caller must delete the run first. An engine that reads the checkpoints checks afterwards that the run still exists, and so notices
+// the deletion. In the opposite order, the engine could find the run without its checkpoints, and repeat its steps.
 func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
 	return c.Delete(ctx, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
 }

@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	// fullScanInterval is how long an orphan can stay below scanProgress.mark, for example after a crash in Delete.
+	// fullScanInterval is the time between scans of all generations. Only those scans find an orphan that is older than scanProgress.mark,
+	// such as one that a crash during Delete has left.
 	fullScanInterval = 7 * 24 * time.Hour
 	// maxScanClockSkew is how far the clock of the engine that recorded a full scan may be ahead.
 	maxScanClockSkew       = time.Hour
 	generationScanPageSize = 1000
 )
 
-// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a
-// document, so that a restart does not repeat a scan. It only selects what to scan, never what to delete.
-// Without the mark, every engine would reread all old runs every hour.
+// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a document, so that a
+// restart does not repeat a scan. Without it, every engine would reread all old runs every hour. Wrong progress cannot cause a loss of
+// data, because each generation is checked against its run before it is deleted.
 type scanProgress struct {
 	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
 	fullAt time.Time // when the latest scan from the oldest generation began
@@ -45,11 +46,11 @@ func (s *OrphanScanner) NeedsFullScan(now time.Time) bool {
 	return now.Sub(s.progress.fullAt) >= fullScanInterval
 }
 
-// Scan deletes the orphans among the generations that began between the mark and cutoff, and once a week also
-// those behind the mark.
+// Scan deletes the orphans among the generations that began after the low-water mark of earlier scans and before cutoff. Once per
+// fullScanInterval, it also covers the generations before the mark.
 func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
 	next, isFull := s.progress, s.NeedsFullScan(now)
-	if cutoff.After(next.mark) { // never lower the mark: an engine with a shorter retention relies on this full scan
+	if cutoff.After(next.mark) { // an engine with a shorter retention may have set a later mark, and a full scan must reach it
 		next.mark = cutoff
 	}
 	s.progress.mark = s.Cleaner.lowerMark(s.progress.mark)
@@ -105,8 +106,9 @@ func lowestGenerationAt(t time.Time) GenerationID {
 	return g
 }
 
-// generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in
-// ascending order. A log is followed by the generation that created it, because its chunks may fill the page.
+// generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in ascending order.
+// Each log is followed by the generation that created it, even if the page has no checkpoint of that generation. The log's chunks can fill
+// the page, and the next page begins after the generation, so its checkpoints would otherwise be missed.
 func (s *Store) generationsBetween(ctx context.Context, after, before GenerationID) (found []documentSet, more bool, err error) {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -130,7 +132,8 @@ func (s *Store) generationsBetween(ctx context.Context, after, before Generation
 	return found, len(docs) == generationScanPageSize, nil
 }
 
-// LoadProgress continues from the document that the engines share. One that is nil, damaged or from the future causes a full scan.
+// LoadProgress sets the scanner's progress from the document that the engines share. If doc is nil, damaged or dated in the future, the
+// next scan is a full scan.
 func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
 	mark, hasMark := doc.Lookup("before").TimeOK()
 	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
@@ -139,7 +142,8 @@ func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
 	}
 }
 
-// writeScanProgress stores p. Only a full scan may lower the stored times, and thus repair an invalid document.
+// writeScanProgress stores p. An incremental scan uses $max, so that a slow engine does not undo the progress of another. A full scan
+// overwrites the stored times, which also repairs an invalid document.
 func (s *OrphanScanner) writeScanProgress(ctx context.Context, p scanProgress, isFull bool) error {
 	ctx, cancel := s.Cleaner.checkpoints.support.WithOpTimeout(ctx)
 	defer cancel()

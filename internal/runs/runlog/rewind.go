@@ -8,13 +8,14 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// AfterRewind returns a run's Stream with the items of the dropped checkpoints unresolved, so that the next attempts discard them.
+// AfterRewind returns the Stream of a run whose rewind has dropped the given checkpoints. It lists their steps in Stream.Unresolved. When
+// such a step runs again, its new attempt therefore makes readers discard the items from before the rewind.
 func (s *Streams) AfterRewind(ctx context.Context, g GenerationID, old runformat.Stream, dropped []*Checkpoint) (runformat.Stream, error) {
 	if !old.Exists() {
 		return old, nil
 	}
 	w := s.NewWriter(nil, g, old, time.Time{}, false)
-	err := w.readLogEnd(ctx) // the next generation would ignore the items of a crashed process
+	err := w.readLogEnd(ctx) // include the items of a crashed process, which the next generation would never discard
 	for _, cp := range slices.Backward(dropped) {
 		step := runformat.ParseCall(cp.Name).Name
 		if _, isKnown := w.state.Unresolved[step]; !isKnown && cp.StreamAttempt != 0 {

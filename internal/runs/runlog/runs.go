@@ -48,7 +48,8 @@ func objectIDIn(doc bson.Raw, field string) bson.ObjectID {
 	return id
 }
 
-// HasEnded reports whether a run has left the generation, has finished or is deleted. It transfers no snapshot.
+// HasEnded reports whether the run of g has finished, has been deleted, or has moved on to another generation. It transfers no snapshot.
+// Unless mustBeCurrent is set, a former primary may answer with stale data during a failover.
 func (s *Store) HasEnded(ctx context.Context, g GenerationID, mustBeCurrent bool) (bool, error) {
 	query := document.SnapshotStringQuery([]string{g.Run}, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), bson.E{Key: "status", Value: 1})

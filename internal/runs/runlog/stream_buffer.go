@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Host is the activation that a Writer writes for. Whatever commits the run or checks its lease stays in package flow.
+// Host is the activation, in package flow, on whose behalf a Writer writes. The Writer calls it to commit the run and to check its lease.
 type Host interface {
 	Fail(err error)
 	HasEnded() bool // the activation's ctx has ended, so its lease may be lost
@@ -19,14 +19,14 @@ type Host interface {
 	CommitOrigin(ctx context.Context) error // stores the activation's generation as the run's Stream.Origin
 }
 
-// Writer is an activation's buffer of items, and its knowledge of the log. It has at most one insert in flight, and
-// sends nothing after a failure.
+// Writer buffers the items that the steps of one activation emit, and appends them to the run's log in chunks. It has at most one insert in
+// flight, and sends nothing after a write has failed.
 type Writer struct {
 	streams    *Streams
 	host       Host
 	id         GenerationID
-	beganClean bool        // no earlier activation can have written chunks that the snapshot does not cover
-	exists     atomic.Bool // the run's snapshot names the log
+	beganClean bool        // the log had no chunks beyond the snapshot's Stream.End, such as those of a crashed activation
+	exists     atomic.Bool // the log's origin has been committed in the run's snapshot
 
 	sending   sync.Mutex // held while the log is read or written; guards the next two fields
 	isCurrent bool       // the activation has created the log or read its end
@@ -60,7 +60,8 @@ const (
 	maxBufferedBytes = 1 << 20
 )
 
-// addEntryLocked only numbers the entry after a failure, so that its step cannot succeed.
+// addEntryLocked adds an entry to the buffer and schedules a write. After a failed write it drops the entry, but still sets the emitter's
+// lastEntry. Emitter.End then returns the write's error, so a step whose items were lost cannot succeed.
 func (w *Writer) addEntryLocked(entry logEntry) {
 	if entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1; w.err != nil {
 		return
@@ -74,8 +75,9 @@ func (w *Writer) addEntryLocked(entry logEntry) {
 	}
 }
 
-// untilStreamWrite makes all runs write at the same instants, so that they share commands. With a custom clock, a long
-// delay makes the writes of a test repeatable.
+// untilStreamWrite returns how long to buffer an item. The delay ends at the next multiple of streamInterval, so that all runs write at the
+// same instants and can share commands. An engine with a fake clock sets a long WriteDelay instead, so that a test's writes do not depend
+// on real time.
 func (s *Streams) untilStreamWrite() time.Duration {
 	if s.WriteDelay > 0 {
 		return s.WriteDelay
@@ -98,7 +100,7 @@ func (w *Writer) Flush() error {
 // flushEntries returns once the activation's first count entries are durable. After an error the activation has failed.
 func (w *Writer) flushEntries(count int) error {
 	for {
-		if entries, err := w.nextEntries(count); len(entries) == 0 { // without waiting for the writes of later entries
+		if entries, err := w.nextEntries(count); len(entries) == 0 { // done; do not wait for w.sending, which a later write may hold
 			return err
 		}
 		w.sending.Lock()

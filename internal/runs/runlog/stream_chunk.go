@@ -36,7 +36,7 @@ type chunk struct {
 	log        logID
 	first      int64
 	nonce      bson.ObjectID // distinguishes the chunks that different writers try to insert at one position
-	generation bson.ObjectID // of the writer
+	generation bson.ObjectID // the generation of the run that wrote the chunk
 	reruns     int64         // the writer's Stream.Reruns
 	at         time.Time
 	items      []Item
@@ -92,7 +92,8 @@ func chunkPosition(doc bson.Raw) (first int64, ok bool) {
 	return rawbson.WholeNumber(doc.Lookup("_id", "name"))
 }
 
-// parseChunk returns ErrDamaged unless the document has items, because the positions that follow depend on their number.
+// parseChunk decodes a chunk's document. It returns ErrDamaged if the document has no items, because the position of the next chunk cannot
+// be computed without their number.
 func parseChunk(log logID, doc bson.Raw) (*chunk, error) {
 	c := &chunk{log: log}
 	c.first, _ = chunkPosition(doc)

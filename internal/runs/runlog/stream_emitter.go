@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Emitter is one call of a step's function, which readers see as an attempt.
+// Emitter emits the items of one call of a step's function. Readers see those items as one attempt.
 type Emitter struct {
 	writer        *Writer
 	step          string
@@ -20,8 +20,9 @@ type Emitter struct {
 	hasReturned bool
 }
 
-// BeginAttempt returns the emitter for one call of a step's function. It discards the items of the step's earlier attempt, if that
-// may have any, because this one may emit nothing. failed is the StreamAttempt of the error that Resume retries, or 0.
+// BeginAttempt returns the emitter for one call of a step's function. If an earlier attempt of the step may have emitted items,
+// BeginAttempt queues their discard at once. Waiting for the first Emit would leave them in the stream if this attempt emits nothing. If
+// Resume is retrying the step, failed is the StreamAttempt of its stored error; otherwise it is 0.
 func (w *Writer) BeginAttempt(step string, isTransaction bool, failed int64) *Emitter {
 	em := &Emitter{writer: w, step: step, isTransaction: isTransaction, failed: failed}
 	if !w.exists.Load() {
@@ -58,7 +59,8 @@ func (em *Emitter) Emit(data runformat.Payload) error {
 
 func (em *Emitter) mayBlockLog() bool { return em.isTransaction && !em.writer.exists.Load() }
 
-// ErrLogBlocked means that the emitter's transaction may be blocking the commit that creates the log.
+// ErrLogBlocked means that the step's transaction may be blocking the creation of the log. Creating the log writes to the run's document,
+// which the transaction has locked if it has signalled its own run. The caller must abort and retry the transaction.
 var ErrLogBlocked = errors.New("the transaction delays its own items")
 
 // End waits until the emitter's items are stored, and returns their Item.Attempt, or 0 if there are none.

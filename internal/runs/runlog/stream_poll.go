@@ -32,14 +32,14 @@ type Streams struct {
 
 	mu          sync.Mutex
 	subscribers map[string]map[subscriber]bool // by run ID
-	polls       map[int64]*sharedPoll          // those that have not begun, by their time in Unix nanoseconds
+	polls       map[int64]*sharedPoll          // the polls that have not begun, by their time in Unix nanoseconds
 	backoff     mongox.Backoff
 	pausedUntil int64 // the end of that backoff, in Unix nanoseconds
 }
 
 const (
 	maxStreamPoll   = time.Second
-	streamIdleAfter = 5 * time.Second // without an item, after which a reader polls at maxStreamPoll
+	streamIdleAfter = 5 * time.Second // a reader that has had no item for this long polls only every maxStreamPoll
 )
 
 // sharedPoll is one command for all readers that are due at an instant.
@@ -60,7 +60,8 @@ type pollRequest struct {
 	err          error
 }
 
-// subscriber receives what this engine does to a reader's run. A reader that is busy misses some chunks.
+// subscriber notifies a reader when this engine writes a chunk of its run or finishes that run, so that it need not wait for a poll. If the
+// channel is full, a chunk is dropped, and the reader gets it from the database.
 type subscriber struct {
 	written  chan *chunk
 	finished chan struct{}
@@ -107,8 +108,9 @@ func (s *Streams) publish(c *chunk) {
 	}
 }
 
-// nextPollAt returns the next multiple of a reader's interval. Each interval divides the longer ones, so idle readers share the
-// commands of all others. The offset puts a poll between two writes.
+// nextPollAt returns the time of a reader's next poll, in Unix nanoseconds. The longer a reader has been idle, the longer its interval.
+// Each interval is a multiple of the shorter ones, so an idle reader's polls coincide with those of busy readers and share their commands.
+// Writers write at multiples of streamInterval, and the offset puts each poll halfway between two such writes.
 func (s *Streams) nextPollAt(now int64, idleFor time.Duration) int64 {
 	const offset = int64(streamInterval / 2)
 	interval := int64(streamInterval)

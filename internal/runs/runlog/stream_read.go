@@ -24,14 +24,14 @@ type logReader struct {
 	after int64 // as passed to Stream, until the reader is positioned; then the last position that must not be yielded
 
 	log          logID // its generation is zero until the run has a log
-	minReruns    int64 // the chunks of earlier runs are skipped
+	minReruns    int64 // chunks with a lower reruns are skipped, because they precede a rerun
 	mayBeginLate bool  // the caller accepts that the first items have expired
 	isPositioned bool
 	isRechecking bool  // the log has once been found to end before the caller's position
 	end          int64 // the last position of the chunks that were read
 
-	mustLoad     bool  // the run may have changed in a way that matters
-	mustRead     bool  // the log may have chunks that a shared poll should not fetch
+	mustLoad     bool  // the run must be loaded again, for example because it may have finished
+	mustRead     bool  // the reader may be far behind, so it must read on its own instead of in a shared poll
 	isFinished   bool  // as of the last load
 	finalEnd     int64 // the Stream.End of the finished run
 	limit        int64 // the run's Stream.MaxPosition
@@ -111,8 +111,9 @@ func (r *logReader) load(ctx context.Context) error {
 	return nil
 }
 
-// checkPositionExists returns ErrItemsExpired if the log ends before the caller's position, which then stems from a deleted log. Reads can
-// be stale during a failover, so the first miss only waits for a current primary, and leaves the run to be loaded again.
+// checkPositionExists reports whether the log reaches the caller's position. If it does not, the position comes from a deleted log, and the
+// error is ErrItemsExpired. During a failover, however, a stale read can make the log seem too short. So after the first miss,
+// checkPositionExists only waits for a current primary and returns false without an error. The caller then loads the run and checks again.
 func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) (bool, error) {
 	_, last, err := r.Store.findChunk(ctx, logID{stored.Stream.Origin, r.id}, math.MaxInt64)
 	if err != nil || last >= r.after {
@@ -130,7 +131,7 @@ func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) 
 func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 	log, after, start := logID{stored.Stream.Origin, stored.ID}, r.after, stored.Stream.Start
 	switch isNewLog := !r.loadedAt.IsZero(); {
-	case after <= 0 && isNewLog: // all its items are later than the call
+	case after <= 0 && isNewLog: // the log was created after Stream was called, so all its items are new
 		after = 0
 	case after < 0:
 		_, last, err := r.Store.findChunk(ctx, log, math.MaxInt64)
@@ -155,7 +156,7 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 	return nil
 }
 
-// read reads a page with a command of its own.
+// read reads and delivers the next page of chunks with its own query, instead of a shared poll.
 func (r *logReader) read(ctx context.Context) error {
 	chunks, more, err := r.Store.readChunks(ctx, r.log, r.end, nil)
 	if err == nil {
@@ -186,7 +187,7 @@ func (r *logReader) read(ctx context.Context) error {
 	return nil
 }
 
-// deliver yields the new items of chunks that are durable and in order.
+// deliver yields those items of the chunks that the consumer has not had yet. The chunks must be durable, and sorted by position.
 func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 	began := time.Now()
 	for _, c := range chunks {
@@ -209,12 +210,12 @@ func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 		}
 		r.end, r.mayBeginLate, r.activeAt = c.last(), false, time.Now()
 	}
-	r.mustRead = r.mustRead || time.Since(began) > maxStreamPoll // a backlog would fill the reply that other readers share
+	r.mustRead = r.mustRead || time.Since(began) > maxStreamPoll // a slow consumer's backlog would fill the reply of a shared poll
 	return nil
 }
 
 func (r *logReader) explainGap(ctx context.Context, oldest int64) error {
-	if err := r.load(ctx); err != nil { // a deletion of the run also removes the oldest chunks first
+	if err := r.load(ctx); err != nil { // if the gap comes from a deletion of the run, return ErrNotFound instead
 		return err
 	}
 	return fmt.Errorf("%w: those of run %q from position %d to %d", ErrItemsExpired, r.id, max(r.end, r.after)+1, oldest-1)

@@ -7,9 +7,11 @@ import (
 	"slices"
 )
 
-// Resolve compares the attempts in the log with the checkpoints, once all steps have returned and their items are stored. The two
-// can disagree, because the checkpoint of a former lease holder may win although a later attempt has replaced its items.
-// hasReturned says whether the workflow function has returned.
+// Resolve corrects the log so that readers keep only the items of the attempt that each step's checkpoint records. Call it once all steps
+// have returned and their items are stored. hasReturned says whether the workflow function has returned.
+//
+// For example, a process that has lost its lease can store a step's checkpoint first, after the new lease holder has discarded that
+// process's items and emitted its own. Resolve then discards the newer items, and appends the older ones again.
 func (w *Writer) Resolve(checkpointOf func(step string) *Checkpoint, hasReturned bool) error {
 	ctx, cancel := w.host.WriteContext()
 	defer cancel()
@@ -24,9 +26,9 @@ func (w *Writer) Resolve(checkpointOf func(step string) *Checkpoint, hasReturned
 			err = w.restoreAttempt(ctx, step, 0)
 		case cp == nil: // a retry will discard the items
 			continue
-		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // Resume would discard the wrong attempt
+		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // Resume would discard cp's attempt and leave this one
 			err = w.restoreAttempt(ctx, step, 0)
-		case cp.Kind == KindCancelled && unresolved[step] != 0 && unresolved[step] <= w.state.Rewound: // no attempt has followed a rewind
+		case cp.Kind == KindCancelled && unresolved[step] != 0 && unresolved[step] <= w.state.Rewound: // the items predate a rewind
 			err = w.restoreAttempt(ctx, step, 0)
 		case cp.Kind == KindResult && cp.StreamAttempt != unresolved[step]:
 			err = w.restoreAttempt(ctx, step, cp.StreamAttempt)
@@ -60,7 +62,7 @@ func (w *Writer) unresolvedAttemptsInLog(ctx context.Context) (map[string]int64,
 	return maps.Clone(w.state.Unresolved), nil
 }
 
-// restoreAttempt discards the step's latest items, and appends those of an earlier attempt again. attempt is 0 if that has none.
+// restoreAttempt discards the step's latest items, and appends those of an earlier attempt again. If attempt is 0, it only discards.
 func (w *Writer) restoreAttempt(ctx context.Context, step string, attempt int64) (err error) {
 	em := &Emitter{writer: w, step: step}
 	var log logID

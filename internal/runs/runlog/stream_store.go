@@ -82,7 +82,8 @@ func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first
 
 // insertChunk stores c durably, and reports false if another chunk has its position.
 //
-// The first insert at a position wins, and the loser reads the log's end again. So no position is filled after a reader has passed it.
+// A writer inserts only at the end of the log. If another writer got there first, the loser reads the new end and tries again. The log
+// therefore has no gaps, and no chunk can appear at a position that a reader has already passed.
 func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err error) {
 	stored, err := s.insertDocument(ctx, c.log.owner(), c.first, c.marshal())
 	if err != nil {
@@ -95,8 +96,9 @@ func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err e
 // journalDelay is twice the interval at which a server flushes its journal by default.
 const journalDelay = 200 * time.Millisecond
 
-// awaitDurable returns once the chunks, which a query has returned, and those before them cannot be lost. Only a standalone
-// server shows an insert earlier. A user that may not write cannot make it flush its journal, and waits for journalDelay.
+// awaitDurable waits until a server crash can no longer lose the given chunks, which a query has returned, or the chunks before them. Only
+// a standalone server needs this, because it returns an insert before that is in its journal. An update that changes nothing makes the
+// server flush the journal. If the database user may not write, awaitDurable waits for journalDelay instead.
 func (s *Store) awaitDurable(ctx context.Context, chunks ...*chunk) error {
 	if len(chunks) == 0 {
 		return nil
@@ -135,7 +137,8 @@ func (s *Store) countJournaled(ctx context.Context, filter bson.D) (int, error) 
 	return len(docs), err
 }
 
-// trimLog deletes a page of the chunks that were written before cutoff. It keeps the last chunk, so that positions never restart.
+// trimLog deletes a page of the chunks that were written before cutoff. It always keeps the log's last chunk, because that chunk records
+// where the log ends, and positions must never be reused.
 func (s *Store) trimLog(ctx context.Context, log logID, cutoff time.Time) (more bool, err error) {
 	docs, more, err := s.findPage(ctx, log.filter(), rawbson.Op("at", 1), 1, chunksPerPage)
 	expired := 0
@@ -152,7 +155,8 @@ func (s *Store) trimLog(ctx context.Context, log logID, cutoff time.Time) (more 
 	return more, s.deleteMatching(ctx, log.filterBetween(0, last))
 }
 
-// ContinueLog returns the Stream of the run that replaces a finished one. It reads outside any transaction in ctx.
+// ContinueLog returns the Stream for a rerun of a finished run. The new run appends to the old run's log, so that positions keep
+// increasing. ContinueLog reads outside any transaction in ctx.
 func (s *Store) ContinueLog(ctx context.Context, id string, old runformat.Stream) (runformat.Stream, error) {
 	if !old.Exists() {
 		return runformat.Stream{}, nil

@@ -14,10 +14,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A log fences its own writers. Each inserts only at the end that it knows, and learns of a later end only while it holds the
-// lease. So once a new holder has stored a chunk, every insert of a former holder finds its position taken.
+// A process that has lost its lease must not append to the log after the new lease holder has. No lease check per insert is needed for
+// that. A writer inserts only at the end of the log as it knows it, and accepts a later end only after checking its lease. So once the new
+// holder has stored a chunk, the old holder's next insert finds its position taken, and its lease check then fails.
 
-// NewWriter continues from the state in the run's snapshot. began is when the activation began. It sends no command.
+// NewWriter returns a Writer that continues from stored, the Stream in the run's snapshot. began is when the activation began. beganClean
+// means that no earlier activation can have written chunks beyond stored.End. NewWriter sends no command.
 func (s *Streams) NewWriter(host Host, id GenerationID, stored runformat.Stream, began time.Time, beganClean bool) *Writer {
 	w := &Writer{streams: s, host: host, id: id, beganClean: beganClean, state: stored, activeAt: began}
 	if w.state.Unresolved = nil; stored.Generation == id.Generation {
@@ -45,7 +47,7 @@ func (w *Writer) ApplyTo(stream *runformat.Stream) {
 
 func (w *Writer) logID() logID { return logID{w.state.Origin, w.id.Run} }
 
-// writeEntries appends the entries as one chunk. Like the functions that it calls, it needs Writer.sending.
+// writeEntries appends the entries as one chunk. The caller must hold w.sending.
 func (w *Writer) writeEntries(entries []logEntry) error {
 	ctx, cancel := w.host.WriteContext()
 	defer cancel()
@@ -70,9 +72,10 @@ func (w *Writer) writeEntries(entries []logEntry) error {
 	}
 }
 
-const defaultMaxWritePause = 30 * time.Second / 4 // of the default LeaseFor
+const defaultMaxWritePause = 30 * time.Second / 4 // a quarter of the default LeaseFor
 
-// prepareWriteWithRetries outlasts an outage as an insert does, because a failure repeats the step.
+// prepareWriteWithRetries calls prepareWrite, and retries it for insertRetryPeriod. Without the retries, a short outage such as a failover
+// would fail the activation, and the step would run again.
 func (w *Writer) prepareWriteWithRetries(ctx context.Context) error {
 	var backoff mongox.Backoff
 	for try, began := 0, time.Now(); ; try++ {
@@ -88,8 +91,9 @@ func (w *Writer) prepareWriteWithRetries(ctx context.Context) error {
 	}
 }
 
-// prepareWrite creates the log or finds its end. It also checks the lease after a pause in which that may have expired, because
-// a new holder that emits nothing does not fence the log.
+// prepareWrite creates the log or finds its end. It checks the lease if another process has written to the log, or if the writer has been
+// idle for so long that the lease may have expired. In the second case the insert alone would not reveal the loss, because a new lease
+// holder that has emitted nothing leaves the next position free.
 func (w *Writer) prepareWrite(ctx context.Context) (err error) {
 	mayBeStale := time.Since(w.activeAt) > cmp.Or(w.streams.MaxWritePause, defaultMaxWritePause) || w.host.HasEnded()
 	w.activeAt = time.Now()
@@ -106,7 +110,8 @@ func (w *Writer) prepareWrite(ctx context.Context) (err error) {
 	return err
 }
 
-// createLog commits the log's origin. Doing so before the first chunk means that no crash can leave a log that its run does not name.
+// createLog stores the log's origin in the run's snapshot. That must precede the first chunk. Otherwise a crash between the two would leave
+// chunks to which the run does not refer.
 func (w *Writer) createLog(ctx context.Context) error {
 	if err := w.host.CommitOrigin(ctx); err != nil {
 		return err
@@ -118,7 +123,8 @@ func (w *Writer) createLog(ctx context.Context) error {
 	return nil
 }
 
-// readLogEnd reads the chunks that the snapshot does not cover, which a crashed or former holder of the lease has written.
+// readLogEnd advances w.state over the chunks after the end that it knows. Such chunks come from another process, for example one that
+// crashed before it committed the run.
 func (w *Writer) readLogEnd(ctx context.Context) error {
 	var last []*chunk
 	err := w.streams.Store.forEachChunk(ctx, w.logID(), w.state.End, withoutValues, func(c *chunk) bool {
@@ -133,8 +139,8 @@ func (w *Writer) readLogEnd(ctx context.Context) error {
 	return err
 }
 
-// newChunk gives the entries their positions, and puts a discarding item before each attempt that replaces another. It also
-// returns the Item.Attempt of each emitter that has entries.
+// newChunk builds the next chunk from the entries. Where a step's attempt replaces an earlier one, it first adds an item that tells readers
+// to discard the earlier attempt. It also returns the Item.Attempt of each emitter that has entries.
 func (w *Writer) newChunk(entries []logEntry) (*chunk, map[*Emitter]int64) {
 	state := &w.state
 	c := &chunk{log: w.logID(), first: state.End + 1, generation: w.id.Generation, reruns: state.Reruns}
@@ -183,7 +189,8 @@ func (w *Writer) noteChunk(c *chunk, attempts map[*Emitter]int64) {
 	}
 }
 
-// trimLogIfDue deletes the expired chunks once an hour, one page after each write. The scan for orphans reaches an old log only weekly.
+// trimLogIfDue deletes the log's expired chunks once an hour, one page after each write. Without it, the log of a long-running run would be
+// trimmed only by the weekly full scan for orphans.
 func (w *Writer) trimLogIfDue(ctx context.Context) {
 	now := w.streams.Now()
 	cutoff := now.Add(-w.streams.Retention)

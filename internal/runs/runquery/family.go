@@ -17,8 +17,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// UnfinishedChildIDs returns all unfinished runs of this queue whose parent has the given ID. It does not select them by status, because
-// a scan of such an index can miss a child whose status changes meanwhile.
+// UnfinishedChildIDs returns all unfinished runs of this queue whose parent has the given ID. It uses the index on parent_id, not one on
+// status. A child whose status changes during a scan of such an index moves within the index, and could be missed.
 func (q *Queue) UnfinishedChildIDs(ctx context.Context, parent string) (ids []string, _ error) {
 	index := indexes.RunsByParent
 	filter := bson.D{{Key: "parent_id", Value: parent}, {Key: "finished_at", Value: nil}, {Key: "$and", Value: bson.A{index.PartialFilter()}}}

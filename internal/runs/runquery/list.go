@@ -171,8 +171,9 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	return q.decodeRows(docs), err
 }
 
-// FilterByUnreachedPayments removes the runs that have no unreached payments. The server searches their snapshots, because an earlier
-// release keeps the list there, but would erase a copy in the field "run".
+// FilterByUnreachedPayments keeps only the runs with unreached payments, which are payment steps that had begun, but that the workflow
+// function stopped reaching after a deploy. The server searches the snapshots' text for them. A copy in the indexed field "run" would be
+// unreliable, because an earlier release preserves the list in the snapshot but would erase the copy.
 func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
 	ids, isMatch := make([]string, len(runs)), map[string]bool{}
 	for i, run := range runs {

@@ -122,7 +122,8 @@ type TicketRepair struct {
 }
 
 // RepairVerdict decides whether to restore a run's tickets. indexed is the field "tickets" of its document. wasRepaired means that the run
-// was damaged until now. Such a run is committed even if its tickets are indexed, because a pass that saw the damage may yet remove them.
+// was damaged until now. Such a run is committed even if its tickets are still indexed, because a limit that has just found the run damaged
+// may be about to remove them from the index.
 func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaired bool) (repair TicketRepair) {
 	state := runformat.Parse(run.Data)
 	isStored := func(name string) bool { return !rawbson.IsMissing(rawbson.Field(indexed, name)) }
@@ -142,7 +143,7 @@ func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaire
 	return repair
 }
 
-// RestoreTickets applies RepairVerdict to a run, after Store.Repair. A pass removes a damaged run from the index of tickets, and only a
+// RestoreTickets applies RepairVerdict to a run, after Store.Repair. A limit removes a damaged run from the index of tickets, and only a
 // commit of the run adds it again. Without the commit here, the repaired run might have to wait out a long backoff before it gets a slot.
 func (q *Queue) RestoreTickets(ctx context.Context, engine Control, id string, wasRepaired bool) (TicketRepair, error) {
 	run, err := q.store.Inspect(ctx, id)
@@ -178,7 +179,8 @@ type Control interface {
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.
 	RetryNow(ctx context.Context, id string) error
-	// Preview checks a repair as Repair does, and writes nothing. An error that an exception can avoid comes with the sections.
+	// Preview checks a repair as Repair does, and writes nothing. If the error can be avoided by adding calls to Repair.Except, Preview
+	// returns the sections too, so that an operator can choose those calls.
 	Preview(ctx context.Context, repair Repair) (Preview, error)
 	// Repair rewinds a run or resolves a step. It returns a Refusal if token is neither empty nor the current Preview.Token.
 	Repair(ctx context.Context, repair Repair, token string) error

@@ -47,7 +47,7 @@ type Section struct {
 type PreviewCall struct {
 	Name      string   `json:"name"`
 	Marks     []string `json:"marks,omitempty"`
-	MayExcept bool     `json:"-"` // Repair.Except may have Name
+	MayExcept bool     `json:"-"` // an operator may add Name to Repair.Except
 }
 
 // UncheckedJSONWarning applies to every value that an operator types.

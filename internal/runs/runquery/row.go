@@ -113,8 +113,11 @@ func (q *Queue) decodeRow(doc bson.Raw) Row {
 }
 
 // decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating the
-// field, so it may name a step that has since succeeded. It is trusted only if it has the run's version, or the run is RUNNING. Otherwise
-// only a RETRYING run has a failure. If the field does not describe that failure, the run's last commit is taken as the time it began.
+// field, so it may name a step that has since succeeded.
+//
+// The field is therefore trusted only if it has the run's current version, or if the run is RUNNING. In all other cases, only a RETRYING
+// run has a failure. If the field is missing or describes another kind of failure, the failure is assumed to have begun at the run's last
+// commit.
 func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
 	get := func(name string) bson.RawValue { return rawbson.Field(stored, name) }
 	version, isStored := rawbson.WholeNumber(get("version"))

@@ -60,7 +60,7 @@ func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Sc
 	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: scheduleProjection, Sort: document.OnlyID})
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
-		if ok && s.Err != nil { // a damaged run may belong to a workflow that is named like a schedule; a real schedule has only one own run
+		if ok && s.Err != nil { // this may be a workflow that is named like a schedule; a real schedule has only one run of its name
 			n, err := q.countRuns(ctx, rawbson.Op("definition_id", s.ID), 2)
 			if err != nil {
 				return nil, err

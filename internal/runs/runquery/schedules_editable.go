@@ -19,8 +19,9 @@ import (
 // IsEditable reports whether this is a schedule of cron.Register, as opposed to one of Workflow.Schedule.
 func (s Schedule) IsEditable() bool { return strings.HasPrefix(s.ID, runformat.CronPrefix) }
 
-// CheckEditableSchedules returns the schedules among the next limit runs that are named like one, sorted by ID. It omits the deleted and
-// cancelled ones. after is empty, or the result next of the previous page. next is empty on the last page.
+// CheckEditableSchedules returns a page of the schedules of cron.Register with their states, sorted by ID. It examines up to limit runs
+// whose IDs have the prefix of such schedules, and omits the deleted and cancelled schedules. after is empty for the first page, and
+// otherwise the result next of the previous page. next is empty on the last page.
 func (q *Queue) CheckEditableSchedules(
 	ctx context.Context, now time.Time, after string, limit int,
 ) (_ []CheckedSchedule, next string, _ error) {
@@ -47,7 +48,7 @@ func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit i
 	query := document.Query{Filter: filter, Fields: scheduleProjection, Sort: document.OnlyID, Limit: limit + 1}
 	query.Hint = indexes.Ascending("status", "_id")
 	docs, err := q.findRuns(ctx, query)
-	if errors.Is(err, errIndexMissing) { // Set works before Setup
+	if errors.Is(err, errIndexMissing) { // a schedule can be created before Setup has built the index
 		query.Hint = nil
 		docs, err = q.findRuns(ctx, query)
 	}
