@@ -26,9 +26,9 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 	return acked
 }
 
-// anyTimerExpr returns an expression that tests whether all conditions hold for any of the document's timers in s. The
-// conditions can read the timer's fire time as $$timer.at, and the result of name as $$timer.name. Timer names can be
-// long, so name returns only the spelling that the conditions need.
+// anyTimerExpr returns an expression that tests whether all conditions hold for any timer that s lists for the current document.
+// The conditions can read the timer's fire time as $$timer.at, and the result of name as $$timer.name. The function name selects
+// which form of the timer's name is sent, its path or its stored keys, because names can be too long to send both.
 //
 // A timer that has been acked under the current lease is left out. Otherwise a repeated ack could delete a new timer
 // that was set under the same name.
@@ -45,9 +45,9 @@ func (s *EntrySet) anyTimerExpr(name func(Key) any, conditions ...any) bson.D {
 	return op("$anyElementTrue", bson.A{op("$map", bson.D{e("input", timers), e("as", "timer"), e("in", matches)})})
 }
 
-// AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, the
-// lease also lists the acked timers. A repeated ack skips those names, so a new timer with the same name
-// survives.
+// AckUpdate returns the update that removes delivered entries and keeps the lease. If record is true, the update also lists the
+// acked timers in the lease (ackedTimersField). If the update is then resent, it skips those timers, and so cannot delete a new
+// timer that has the same name and time.
 func AckUpdate(keys []Key, record bool) bson.A {
 	last := slices.Clone(removeDeadLetterFieldsIfEmpty)
 	for _, name := range leasedTimerNames(keys) {
@@ -67,9 +67,9 @@ func leasedTimerNames(keys []Key) (names []string) {
 	return names
 }
 
-// removeAckedEntries returns $set fields that remove delivered entries from the document. An entry that
-// another caller dead-lettered during its delivery is removed from the dead letters. Unless the result is
-// empty, the next stage must set removeDeadLetterFieldsIfEmpty.
+// removeAckedEntries returns $set fields that remove delivered entries from the document. If Store.Bury dead-lettered an entry
+// while its delivery was in flight, the fields remove that dead letter, because the delivery has succeeded after all. Unless the
+// result is empty, the next stage must set removeDeadLetterFieldsIfEmpty.
 func removeAckedEntries(acked *EntrySet) (set bson.D) {
 	for _, kind := range SequencedKinds {
 		if seqs := acked.seqNumbersExpr(kind); seqs != nil {

@@ -13,9 +13,9 @@ func firstElementExpr(path string) bson.D {
 	return cond(op("$isArray", path), op("$slice", bson.A{path, 1}), path)
 }
 
-// ActivityQueries returns three queries on the due_at index: for the executions that are due, that are due next, and
-// that are paused. Leased executions have no part of the index to themselves, because a claim leaves due_at unchanged
-// or sets it to the lease's end.
+// ActivityQueries returns three queries on the due_at index: for the executions that are due, that become due later, and that are
+// paused. A leased execution can be a result of either of the first two, because a claim either leaves due_at unchanged or sets it
+// to the lease's end.
 func ActivityQueries(now float64, limit int) (due, next, paused Query) {
 	query := func(bounds ...bson.E) Query {
 		fields := bson.D{e("due_at", 1), e("paused_at", 1), e("lease.token", 1), e("lease.until", 1), e("lease.claimed_at", 1), e(handlerRunningSinceField, 1)}

@@ -45,7 +45,9 @@ func (r *Rules) Adopt(doc bson.Raw, now float64) (filter bson.D, update any) {
 	}
 	set := r.dueAtAndTimerAtFields(now, op("$min", bson.A{timeOrNullExpr("$due_at"), "$$next"})) // never raise due_at, so that overdue work keeps its place in the claim order
 	set = append(set, e("labels", validLabelsExpr))
-	if doc.Lookup("data").Type == 0 && !r.GuessesStatuses { // the stored status is current, but the settings may have changed
+	// The projection omits the snapshot if the stored status is current. finished_at may still be wrong, because
+	// Config.FinishedStatuses may have changed since the last commit.
+	if doc.Lookup("data").Type == 0 && !r.GuessesStatuses {
 		set = append(set, e("finished_at", cond(r.hasFinishedStatusExpr(), ifNull("$finished_at", "$updated_at"), removeField)))
 	}
 	if text, ok := doc.Lookup("data").StringValueOK(); ok && IsCount(doc.Lookup("version")) {

@@ -7,14 +7,15 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// A commit can pass metadata, such as a trace context, to the handlers of its entries. Events and spawns
-// store the metadata in their "carried" field. Timers store it in the separate field timers_carried.
+// A commit can pass metadata, such as a trace context, to the handlers of its entries. Events and spawns store the metadata in
+// their "carried" field. A timer's metadata is in the separate field timers_carried, because the Python library harel requires the
+// timer's own value to be a number.
 //
-// The Python library harel and earlier releases reschedule a timer but leave its old metadata in place. To
-// detect this, the metadata includes the timer's fire time, and is ignored if that time no longer matches.
+// When harel or an earlier release reschedules a timer, it leaves the old metadata in place. The handler would then get the trace
+// context of the previous timer. So the metadata includes the timer's fire time, and is ignored if that time does not match.
 //
-// A timer's metadata is stored apart because harel requires the timer's value to be a number. Metadata that another writer has left without
-// a timer is removed when an event is delivered while no timer is set.
+// Those writers also leave metadata behind when they delete a timer. AckAll removes such metadata when it finishes the delivery of
+// an event and no timer is set.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {

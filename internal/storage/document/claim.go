@@ -5,9 +5,9 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 // longLeaseThresholdSeconds is the duration above which a lease or backoff counts as long; see IsLongLease.
 const longLeaseThresholdSeconds = 60
 
-// IsLongLease reports whether a lease from now to until is long enough that due_at must be postponed to
-// until. Otherwise every claim query would have to scan past the document for the whole lease. A claim with a shorter lease normally leaves
-// due_at unchanged, because updating the index would double the claim's cost.
+// IsLongLease reports whether a lease from now to until is so long that the claim must also postpone due_at to until. Otherwise
+// every claim query would have to scan past the document for the whole lease. For a shorter lease, a claim normally leaves due_at
+// unchanged, because updating the index would double the claim's cost.
 func IsLongLease(now, until float64) bool { return until > now+longLeaseThresholdSeconds }
 
 // excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends strictly
@@ -47,7 +47,7 @@ func filterByDefinitionIDs(definitions []string, conditions ...bson.E) bson.D {
 // DueRange selects which of the due executions, ordered by due_at, a claim reads.
 type DueRange struct {
 	From          float64  // lowest due_at to read; 0 means no lower bound
-	Floor         float64  // like From, but the claimer expects no work below it, so IsHead ignores it
+	Floor         float64  // a bound like From that only skips deleted index keys (package scanbound), so IsHead ignores it
 	Skip          int      // number of executions to skip
 	Backwards     bool     // read the highest due_at first
 	FirstAttempts bool     // exclude executions whose delivery is a retry
@@ -56,7 +56,7 @@ type DueRange struct {
 	Limit         int
 }
 
-// IsHead reports whether the range starts with the execution that has been due longest, apart from Floor, and excludes none by ID.
+// IsHead reports whether the range starts at the head of the queue, which is the execution that has been due longest, and Except is empty.
 func (r DueRange) IsHead() bool {
 	return r.From == 0 && r.Skip == 0 && !r.Backwards && len(r.Except) == 0
 }
@@ -99,7 +99,8 @@ func DueQuery(now float64, definitions []string, dueRange DueRange, conditions .
 	}
 }
 
-// TiedQueries splits the DueQuery for the head of the queue into parts, if many executions there have the same due_at.
+// TiedQueries builds the queries that replace DueQuery if many executions at the head of the queue have the same due_at, DueAt.
+// Package readahead uses them to read the IDs of those executions once, and then to fetch each page by ID.
 type TiedQueries struct {
 	Now, DueAt  float64
 	Definitions []string
@@ -117,21 +118,23 @@ func (t TiedQueries) IDs(limit int) Query {
 	return DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
 }
 
-// ByID returns the query for those results of IDs that still match. Its results are unordered. Without the hint, the planner
-// may scan everything that is due.
+// ByID returns the query for the executions in ids that still match the query from IDs. Its results are unordered. It hints the _id
+// index, because the planner might otherwise scan every due execution.
 func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 	t.Page.IDs = IDRange{} // the IDs are already in the range
 	q := DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
 	return Query{Filter: append(AnyRawID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
 }
 
-// FastClaim returns the filter and update that lease executions at half the cost of ClaimUpdate, because the
-// update changes no index. The caller must already have read all their pending entries. The filter matches
-// only if those entries are unchanged. Either every execution in read has a due timer, or none has.
+// FastClaim returns the filter and update that lease the executions in read. The update changes no indexed field, so it costs half
+// as much as ClaimUpdate. read must hold all pending entries of those executions, and the filter matches only if the entries are
+// unchanged. Either every execution in read must have a due timer, or none.
 func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter bson.D, update any) {
 	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)), notPausedFilter)...)
 	filter = append(filter, r.pendingEntriesFilter("$eq", read)...)
-	if r.CountsEveryAttempt { // the event may have been attempted, buried and requeued since it was read
+	// Since the caller read the event, another relay may have attempted it, and the event may have been dead-lettered and requeued.
+	// The caller's copy would lack the mark that WasBuried reads, and would be delivered as if no handler had ever begun it.
+	if r.CountsEveryAttempt {
 		filter = append(filter, e("outbox.buried", op("$exists", false)))
 	}
 	lease := bson.D{e("token", token), e("until", claim.Until), e("claimed_at", now), e("attempts", 1)}
@@ -141,8 +144,8 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token 
 	if !read.has(Timers) {
 		return filter, op("$set", op("lease", lease))
 	}
-	// A commit can replace a timer at any time. Store the first entry's ID in lease.head, so that a replacement does
-	// not inherit the attempt count. The ID contains a time as the server formats it, so the server must compute it.
+	// Store the ID of the first entry in lease.head. Otherwise, if a commit replaced the timer, the new timer would inherit the old
+	// timer's attempt count. The server must compute the ID, because the ID contains a time in the server's own formatting.
 	return filter, bson.A{op("$set", op("lease", mergeObjects(literal(lease), op("head", r.nextEntryToDeliverIDExpr()))))}
 }
 
@@ -160,9 +163,9 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
 	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseStillHasTokenExpr)), any("$$head")
-	// A crash is counted against the entry in lease.head, normally the first pending entry. But if the previous relay
-	// ran out of time, this relay starts with the leftover entries (lease.round). The first pending entry may not be
-	// among them, so store a placeholder that matches no entry.
+	// A crash is counted against the entry in lease.head, normally the first pending entry. But if the previous relay ran out of time,
+	// this relay starts with the entries that were left over (lease.round), which may not include the first pending entry. Store a
+	// placeholder that matches no entry, so that a crash is not blamed on an entry that was not being delivered.
 	if claim.Relay {
 		head = cond(round, idMatchingNoEntry, head)
 	}
@@ -265,16 +268,18 @@ func (r *Rules) RecomputeDueAt(now float64) bson.A {
 	return append(bson.A{saveRevokedLeaseStage, r.WithSplitLeases().stageToResetRetryIfEntryChanged(now, hasNoHolderExpr)}, r.rescheduleStages(now)...)
 }
 
-// RecomputeOnlyDueAt is like RecomputeDueAt, but adds no field to a document that has a due_at.
+// RecomputeOnlyDueAt is the fallback for RecomputeDueAt in a document at the 16 MiB limit. It corrects only due_at, so it adds no
+// field to a document that already has a due_at.
 func (r *Rules) RecomputeOnlyDueAt(now float64) bson.A {
 	return bson.A{op("$set", bson.D{r.WithSplitLeases().dueAtField(now, afterLeaseExpr(now))})}
 }
 
-// Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that
-// lease was marked as waiting for a free worker (lease.queued).
+// Every claim counts one attempt. If the previous lease expired, the claim also counts one crash, unless that lease had the flag
+// lease.queued, which says that the execution was still waiting for a free worker.
 //
-// Removing the mark costs a write, so a relay may call the handler with the mark still set. A crash then goes
-// uncounted, but at most once per entry: after a lease has expired, relays remove the mark first; see AttemptStart.
+// Removing the flag costs a write, so a relay may call the handler with the flag still set. If the handler then crashes the
+// process, that crash is not counted. This happens at most once per entry, because after an expired lease, a relay removes the flag
+// before it calls the handler; see AttemptStart.
 
 var (
 	leaseStillHasTokenExpr       = hasType("$lease.token", "string") // finishing a lease removes its token, so a claim that finds a token knows that the lease expired

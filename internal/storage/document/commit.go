@@ -33,7 +33,7 @@ type Contents struct {
 
 	DropsTraceTimes bool // remove the times of all trace steps, because the document has no space for them
 	RequiresNoLease bool // the commit fails with a conflict while a relay holds the lease
-	RequiresPause   bool // it also fails unless the execution is paused, and any lease that Interrupt has revoked has ended
+	RequiresPause   bool // the commit fails unless the execution is paused and no handler can be running; see MayHaveHolderExpr
 }
 
 // Emit is an event to append to the execution's outbox.
@@ -64,7 +64,7 @@ type Acks struct {
 	Ambiguous        bool   // a timer is acked twice with different fire times; only reading the document shows which ack applies
 	Token            string // lease token that must still be stored; empty if no lease is required
 	CoversAllPending bool   // the commit acks every entry that was pending when the lease was taken, and all of them are events
-	MayEndLease      bool   // the commit also adds no entry, and the lease's holder has nothing more to do
+	MayEndLease      bool   // CoversAllPending is true, the commit adds no entry, and it is the last act of the lease's holder
 
 	Unrecorded bool // remove the entries but do not note the acks in the lease, as that could exceed the 16 MiB document limit
 }
@@ -142,7 +142,7 @@ type Commit struct {
 	NewLease           *NewLease // nil unless the commit takes the lease
 
 	docHasTraceStepCounter bool
-	rangeHasChanged        bool // FirstSeq may come from a range that the execution no longer owns
+	rangeHasChanged        bool // FirstSeq may come from a SeqRange that the execution has lost, so the commit needs new numbers
 }
 
 // NewCommit returns the first attempt to write c to a document last seen in state base.
@@ -165,7 +165,8 @@ func (c *Commit) Count(kind Kind) int64 {
 	return int64(len(c.Spawns))
 }
 
-// SetSeqs gives the commit its first sequence numbers, and the ends of the ranges that hold them, if any.
+// SetSeqs sets the first sequence number of the commit's events and of its spawns. rangeLast holds the end of the SeqRange from
+// which each number was taken, or 0 if ranges are not used.
 func (c *Commit) SetSeqs(first, rangeLast [2]int64) {
 	c.FirstSeq, c.rangeLast, c.rangeHasChanged = first, rangeLast, false
 }

@@ -7,8 +7,9 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// A commit can take or end its execution's lease, which saves a journaled write. Either needs further conditions in the
-// filter, so a commit that matches nothing must be resent without it.
+// A commit can also take or remove its execution's lease, which saves a separate journaled write. Both add conditions to the
+// commit's filter, for example that no relay holds the lease. If the filter then matches nothing, only those conditions may have
+// failed, so the caller must resend the commit without the change to the lease.
 
 // NewLease is a lease that a commit takes on the events that it emits.
 type NewLease struct {
@@ -16,7 +17,8 @@ type NewLease struct {
 	Until float64
 }
 
-// MayTakeLease reports whether a lease could cover all due work of the commit.
+// MayTakeLease reports whether the commit may take a lease on its own events. Such a lease covers only a few events, so the commit
+// must add no spawn and no due timer. The commit must also ack nothing, and must not be made under an existing lease.
 func (r *Rules) MayTakeLease(c *Commit) bool {
 	if len(c.Emits) == 0 || len(c.Emits) > MaxFastPathEntries || !r.Relayed.Has(Outbox) || len(c.Spawns) > 0 {
 		return false
@@ -25,14 +27,15 @@ func (r *Rules) MayTakeLease(c *Commit) bool {
 	return (!isArmed || timer > c.Now) && len(c.Acks.Keys) == 0 && c.Acks.Token == ""
 }
 
-// IsBusy reports whether doc, as projected by LoadFields, has a lease, a backoff, a pause or due work.
+// IsBusy reports whether doc, as projected by LoadFields, has a lease, a backoff, a pause or due work. A commit to such an
+// execution should not try to take the lease, because its filter would fail and the commit would have to be resent.
 func IsBusy(doc bson.Raw, now float64) bool {
 	due, isPending := ReadSeconds(doc.Lookup("due_at"))
 	return isPending && (due <= now || due == PausedDueAt || !rawbson.IsMissing(doc.Lookup("lease")))
 }
 
-// appendNewLease appends the lease that the commit takes, if any. The lease is marked as queued, because the process may
-// die before a handler starts.
+// appendNewLease appends the lease that the commit takes, if any. The lease has the flag queued, so that no crash is counted
+// against the event if the process dies before the handler starts.
 func (c *Commit) appendNewLease(dst []byte) []byte {
 	if c.NewLease == nil {
 		return dst
@@ -47,8 +50,9 @@ func (c *Commit) appendNewLease(dst []byte) []byte {
 	})
 }
 
-// appendIdleConditions requires that the execution has no lease, pause or due entry, which the new lease would overtake.
-// It checks the entries as well as due_at, which another process may have written by a clock that runs ahead.
+// appendIdleConditions appends the conditions under which a commit may take the lease: the execution has no lease, pause or due
+// entry. Otherwise the commit's events could be delivered before older entries. Checking due_at is not enough, because a process
+// whose clock runs ahead may have stored a future due_at for a pending event.
 func (r *Rules) appendIdleConditions(dst []byte, now float64) []byte {
 	conditions := bson.D{e("lease", nil), notPausedFilter, e("due_at", op("$not", op("$lte", now)))}
 	for _, kind := range SequencedKinds {
@@ -64,12 +68,14 @@ func (c *Commit) EndsLease() bool {
 	return c.Acks.MayEndLease && c.MayReplaceEvents && c.Mode == ModeUpdate && !c.needsPipelineUpdate()
 }
 
-// appendNothingLeftConditions adds to appendNoUnackedEntriesCondition what AckAll requires for removing a lease.
+// appendNothingLeftConditions appends further conditions for a commit that removes the lease and due_at, as in AckAll. The
+// execution must have no timer and no pause, because both need due_at. It must also have no entry that was dead-lettered during
+// this lease, because the commit would leave that dead letter behind although the delivery succeeded.
 func (c *Commit) appendNothingLeftConditions(dst []byte) []byte {
 	return appendConditions(dst, bson.D{e("timers", bson.D{}), e("dead.in_flight", op("$ne", c.Acks.Token)), notPausedFilter})
 }
 
-// scheduleFields are the fields that an execution without a lease and without entries lacks.
+// scheduleFields are the fields that a commit removes when it ends the lease and leaves no entry pending.
 var scheduleFields = []string{"lease", "due_at", "stuck_at", "timer_at", "timers_carried"}
 
 func appendConditions(dst []byte, conditions bson.D) []byte {

@@ -8,17 +8,18 @@ const minRestoreStep = 1_000_000
 // CountLimit is far above any real sequence number, version or trace index. A stored value that reaches it is damaged.
 const CountLimit int64 = 1 << 62
 
-// TakeBlockUpdate returns the update that takes a block of numbers from a counter, to be divided into ranges (see
-// SeqRange). It takes maxSize numbers, or fewer if the counter would pass limit, but at least minSize. Afterwards the
-// block is block_above+1 to n. A damaged n is left as it is.
+// TakeBlockUpdate returns the update that takes a block of numbers from a counter, to be divided into ranges (see SeqRange). It
+// takes maxSize numbers, or fewer if the counter would pass limit, but at least minSize. Afterwards the block is block_above+1 to
+// n. A damaged n is left as it is.
 //
-// An execution that was restored from a backup would reuse numbers of its range. So if an operator has raised the
-// counter since the last block, the update moves it to at least restartAt and raises its floor, which invalidates all
-// ranges. The first block of a counter, for example of a recreated one, also invalidates them.
+// An execution that was restored from a backup would reuse numbers from its range. So after a restore an operator raises the
+// counter, which the update detects because n is at least minRestoreStep above block_last. The update then moves n to at least
+// restartAt, and stores that value as the counter's floor, which invalidates all existing ranges. A counter's first block also sets
+// the floor, because the counter may have been lost and recreated.
 //
-// The counter counts as raised if n is at least minRestoreStep above block_last. restartAt is the Unix time in microseconds, and limit is a
-// minute behind that time. Near the limit, blocks and ranges shrink to the numbers that are left. After a restore, a counter therefore
-// supplies about 2,000 full ranges per second. Beyond that rate, commits write to the counter more often.
+// Callers pass the Unix time in microseconds as restartAt, and a time one minute earlier as limit. Near the limit, blocks and
+// ranges shrink to the numbers that are left. After a restore, a counter therefore supplies about 2,000 full ranges per second.
+// Beyond that rate, commits write to the counter more often.
 func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 	ifValid := func(value any, otherwise string) bson.D { return cond(op("$isNumber", "$n"), value, otherwise) }
 	plus := func(path string, n int64) bson.D { return op("$add", bson.A{path, n}) }
@@ -34,8 +35,9 @@ func TakeBlockUpdate(minSize, maxSize, limit, restartAt int64) bson.A {
 	}
 }
 
-// RestartCounterUpdate returns the update that raises a counter to restartAt, whatever its document holds. It removes
-// the record of the last block, so that the next block invalidates all ranges, however little the counter has moved.
+// RestartCounterUpdate returns the update that raises a counter to at least restartAt, even if its stored value is damaged. The
+// update also removes the record of the last block. TakeBlockUpdate then treats the next block as the counter's first and
+// invalidates all ranges, even if the counter has moved by less than minRestoreStep.
 func RestartCounterUpdate(restartAt int64) bson.A {
 	stored := op("$convert", bson.D{e("input", "$n"), e("to", "long"), e("onError", int64(0)), e("onNull", int64(0))})
 	return bson.A{

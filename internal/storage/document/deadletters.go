@@ -40,8 +40,8 @@ func (r *Rules) Bury(k Key, params BuryParams, now float64) bson.A {
 		set = bson.D{addDeadLetters(mapExpr(matches, letter)), removeEntriesBySeq(k.Kind, bson.A{k.Seq})}
 	}
 	stages := bson.A{op("$set", set), recomputeDeadAtStage(now)}
-	// Another caller may have dead-lettered the entry during its delivery. That dead letter has an in_flight
-	// tag, which lets the holder's ack delete it. The holder has now given up too, so remove the tag.
+	// Another caller may have dead-lettered the entry during its delivery. That dead letter has an in_flight tag, which lets the
+	// holder's ack delete it. The holder is dead-lettering the entry too, so remove the tag to make the dead letter permanent.
 	if params.ByHolder {
 		permanent := withoutField("in_flight", "$$this")
 		stages = append(stages, op("$set", op("dead", ifNull(mapExpr("$dead", cond(and(isSubdocumentExpr("$$this"), newEntrySet(k).matchesDeadLetterExpr()), permanent, "$$this")), removeField))))
@@ -58,15 +58,17 @@ func (r *Rules) updateBackoffAndDueAtStages(now float64) bson.A {
 	return append(bson.A{saveRevokedLeaseStage, r.stageToResetRetryIfEntryChanged(now, hasNoHolderExpr), r.endBackoffOfRemovedEntryStage()}, r.rescheduleStages(now)...)
 }
 
-// stageToStoreNextEntryIDInLease returns a stage that sets lease.head, if it is absent, to the first pending entry. Without it,
-// the attempt count applies to whichever entry is first, so the stage must precede any change to the entries.
+// stageToStoreNextEntryIDInLease returns a stage that sets lease.head, if it is absent, to the ID of the first pending entry. The
+// stage must precede any change to the entries. Without lease.head, the attempt count applies to whichever entry is first, so
+// dead-lettering a failing event would pass its attempts on to the next event.
 func (r *Rules) stageToStoreNextEntryIDInLease() bson.D {
 	pinned := op("$mergeObjects", bson.A{"$lease", op("head", r.nextEntryToDeliverIDExpr())})
 	return op("$set", op("lease", cond(and(isSubdocumentExpr("$lease"), isUnset("$lease.head")), pinned, ifNull("$lease", removeField))))
 }
 
-// endBackoffOfRemovedEntryStage returns a stage that ends a backoff once the failed entry is no longer first in line,
-// because the new first entry has not failed. A lease that has a holder is left unchanged.
+// endBackoffOfRemovedEntryStage returns a stage that ends a backoff if the entry that failed is not the first pending entry any
+// more. Otherwise the new first entry would wait for a retry although it has never failed. A lease that has a holder is left
+// unchanged.
 func (r *Rules) endBackoffOfRemovedEntryStage() bson.D {
 	stale := and(hasNoHolderExpr, not(attemptsBelongToEntryExpr(r.nextEntryToDeliverIDExpr())))
 	return op("$set", op("lease", cond(stale, removeField, ifNull("$lease", removeField))))
@@ -182,8 +184,9 @@ func (r *Rules) fieldsToRequeueDeadLetter(k Key, letters bson.D) bson.D {
 	return op(k.Kind.Field(), sortArrayExpr(concatArrays(orEmptyArray("$"+k.Kind.Field()), restored), "seq"))
 }
 
-// markBuriedExpr returns an event or spawn with the mark that WasBuried reads. Both Bury and Requeue set the mark, because an
-// earlier release may perform either.
+// markBuriedExpr returns an expression for an event or spawn with the field buried: true, which WasBuried reads. Without
+// CountsEveryAttempt, the entry is unchanged. Both Bury and Requeue set the field, so that the entry has it even if an earlier
+// release, which sets no such field, performs one of the two.
 func (r *Rules) markBuriedExpr(entry string) any {
 	if !r.CountsEveryAttempt {
 		return entry
@@ -191,8 +194,9 @@ func (r *Rules) markBuriedExpr(entry string) any {
 	return mergeObjects(entry, op("buried", true))
 }
 
-// WasBuried reports whether an entry has been a dead letter, so that its attempt count has restarted. See CountsEveryAttempt.
-// A mark of any value counts, even null, as it does for $exists in the filter of the fast claim.
+// WasBuried reports whether an entry was once a dead letter. If so, its attempt count has restarted, and a handler may have run
+// before attempt 1; see Rules.CountsEveryAttempt. Any value of the field buried counts, even null, to agree with the $exists in
+// FastClaim's filter.
 func WasBuried(entry bson.Raw) bool { return entry.Lookup("buried").Type != 0 }
 
 // RequeuedCondition matches a document in which entry k is pending again.

@@ -22,9 +22,9 @@ func AtVersion(id string, version int64) bson.D {
 // VersionFields projects only the version, the commit IDs and whether a snapshot exists.
 var VersionFields = bson.D{e("version", 1), e("commits", 1), e("data", cond(isNullOrMissingExpr("$data"), removeField, true))}
 
-// SameIncarnation returns a condition that fails if the execution was deleted and recreated since doc was
-// read. Each commit stores a random ID, so the condition compares the ID of the commit that created the given
-// version.
+// SameIncarnation returns a condition that fails if the execution was deleted and recreated since doc was read. The version cannot
+// show that, because the new execution can reach the same version. So the condition compares the random ID of the commit that
+// created the given version.
 func SameIncarnation(doc bson.Raw, version int64) bson.E {
 	same := e("commits."+SlotKey(version), nil)
 	if slot := SlotOf(doc, version); slot != (CommitID{}) {
@@ -33,9 +33,9 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 	return same
 }
 
-// FinishedQuery returns a query for executions that finished before the given time, in the order of the
-// (finished_at, _id) index. after is the last document of the previous page, or nil for the first page. The
-// server skips paused executions, which may be kept in any number and for any time.
+// FinishedQuery returns a query for executions that finished before the given time, in the order of the (finished_at, _id) index.
+// after is the last document of the previous page, or nil for the first page. The filter excludes paused executions. Purge never
+// deletes them, so every purge would otherwise fetch them all again.
 func (r *Rules) FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution, notPausedFilter}
@@ -70,8 +70,8 @@ func SnapshotStringQuery(ids []string, name string, size int) Query {
 
 // SnapshotStringExpr is the expression with which SnapshotStringQuery fills the field "member".
 func SnapshotStringExpr(name string, size int) bson.D {
-	// One damaged snapshot must not fail the query. $regexFind rejects invalid UTF-8, and $substrBytes rejects a
-	// substring that splits a character. So the substring starts and ends at quotation marks.
+	// One damaged snapshot must not fail the whole query. That rules out $regexFind, which fails on invalid UTF-8. $substrBytes fails
+	// only if the substring splits a character, which cannot happen here because both of its ends are at quotation marks.
 	prefix, text := `"`+name+`":"`, cond(hasType("$data", "string"), "$data", "")
 	plus := func(n int) bson.D { return op("$add", bson.A{"$$at", n}) }
 	hasSize := compare(op("$indexOfBytes", bson.A{text, `"`, plus(len(prefix))}), "$eq", plus(len(prefix)+size))
@@ -79,7 +79,8 @@ func SnapshotStringExpr(name string, size int) bson.D {
 	return op("$let", bson.D{e("vars", op("at", op("$indexOfBytes", bson.A{text, prefix}))), e("in", member)})
 }
 
-// SnapshotArrayExpr finds the JSON text of the snapshot's first array with the given name, or "". The array must contain no other bracket.
+// SnapshotArrayExpr returns an expression for the JSON text of the first array with the given name in the snapshot, or "" if there
+// is none. The text ends at the first "]", so the array's elements must not contain that character.
 func SnapshotArrayExpr(name string) bson.D {
 	prefix, text := `"`+name+`":`, cond(hasType("$data", "string"), "$data", "")
 	start := op("$add", bson.A{"$$at", len(prefix)})
@@ -97,8 +98,9 @@ func SnapshotString(doc bson.Raw, field string) string {
 
 // mustNotPurgeExpr tests whether a document must be kept although it has a finished_at.
 func (r *Rules) mustNotPurgeExpr(now float64) bson.D {
-	// A running execution can have a finished_at: Config.FinishedStatuses has changed, or AppendTrace set the
-	// field before the Python library harel made the first commit, which stores no status.
+	// Check the status, because a running execution can have a finished_at in two cases. Config.FinishedStatuses may have changed. Or
+	// AppendTrace set the field, and the Python library harel then made the first commit, which neither removes the field nor stores a
+	// status.
 	isUnfinished := and(not(neverCommittedExpr), not(r.hasFinishedStatusExpr()))
 	return or(
 		isUnfinished, isPausedExpr,

@@ -1,12 +1,23 @@
-// Package document defines how an execution is stored in MongoDB. It builds every filter, update and
-// projection of the execution's document, and decodes the stored fields. It performs no I/O: package
-// mongostore sends the commands and interprets the results. Times are Unix seconds, as stored.
+// Package document defines how an execution is stored in MongoDB. It builds every filter, update and projection of the execution's
+// document, and decodes the stored fields. It performs no I/O: package mongostore sends the commands and interprets the results.
+// For example, a commit to an existing execution is in essence:
 //
-// Most unexported helpers build aggregation expressions, which the server evaluates. docs/storage-format.md
-// lists the stored fields.
+//	c := document.NewCommit(contents, knownState)
+//	result, err := executions.UpdateOne(ctx, rules.CommitFilter(&c), rules.CommitUpdate(&c))
 //
-// An indexed time, such as due_at, must be a number or absent. $min would keep a null or NaN, and the document would then stay out of the
-// index. Adopt repairs such values.
+// [Rules] holds the store's settings and builds most updates. [Query] describes a find command, and [Reader] decodes a result. Most
+// unexported helpers build aggregation expressions, which the server evaluates. Times are Unix seconds, as stored.
+// docs/storage-format.md lists the stored fields.
+//
+// The comments use these terms:
+//   - An entry is a pending event, timer or spawn (a request to create a child execution).
+//   - A relay delivers entries to handlers. It first claims the execution's [Lease], and is then the lease's holder.
+//   - To ack an entry is to remove it after its delivery. To bury an entry is to move it to the dead letters, which are not
+//     retried.
+//   - harel is a Python library that can share these documents, but maintains only some of their fields.
+//
+// An indexed time, such as due_at, must be a number or absent. Commits lower these fields with $min, which would keep a stored null
+// or NaN, so queries by time would never find the document. [Rules.Adopt] repairs such values.
 package document
 
 // Kind is the type of a pending entry: event, spawn or timer.
@@ -42,10 +53,12 @@ type Rules struct {
 	FinalStatuses map[string]bool // statuses that mark an execution as finished
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
-	// GuessesStatuses means that FinalStatuses may not be the application's, so Adopt keeps the finished_at of its commits.
+	// GuessesStatuses is true in a tool such as the command, whose FinalStatuses may differ from the application's. Adopt then leaves
+	// finished_at as the application's commits wrote it, instead of recomputing it from the wrong statuses.
 	GuessesStatuses bool
-	// CountsEveryAttempt guarantees that no handler has been called for an entry before its attempt 1, unless WasBuried. The
-	// count then includes an attempt that may have begun under the lease of an earlier entry.
+	// CountsEveryAttempt guarantees that an entry in its attempt 1 has never reached a handler, unless WasBuried is true for the
+	// entry. Package flow needs this, because a cancellation may skip a step only if no engine has begun it. A lease holder can go on
+	// to the next entry without a write, so with this setting the commit that acks one entry already counts an attempt of the next.
 	CountsEveryAttempt bool
 
 	timersBackOffApartFromEvents bool // a failed event and a failed timer each have their own retry delay; see lease_split.go

@@ -77,8 +77,9 @@ func (r *Rules) dueAtField(now float64, dueAtExpr bson.D) bson.E {
 
 func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }
 
-// NextDueQuery returns a query for the earliest due_at that is later than after. Without a range of IDs, the
-// index alone can answer it. Earlier values are skipped, because a leased execution can keep a due_at in the past.
+// NextDueQuery returns a query for the earliest due_at that is later than after. It ignores earlier values, because a leased
+// execution can keep a due_at in the past although it cannot be claimed. Without a range of IDs, the index alone can answer the
+// query.
 func NextDueQuery(after float64, definitions []string, ids IDRange) Query {
 	return Query{
 		Filter: append(filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), ids.filter(nil)...),
@@ -114,7 +115,8 @@ func (r *Rules) CountPending(now float64) mongo.Pipeline {
 	}
 }
 
-// CountActive is like CountPending, but reads only the executions that are due, paused or failing, or that have an event.
+// CountActive is like CountPending, but reads only the executions that are due, paused or failing, or that have an event. It thus
+// skips the executions that only wait for a later timer, such as sleeping workflow runs.
 func (r *Rules) CountActive(now float64) mongo.Pipeline {
 	exists := op("$exists", true)
 	active := bson.A{op("due_at", op("$lte", now)), op("due_at", op("$gte", PausedDueAt)), op("stuck_at", exists), op("outbox.seq", exists)}

@@ -144,9 +144,9 @@ func (s *EntrySet) storedTimersExpr() bson.D {
 	})
 }
 
-// pendingEntriesFilter returns conditions that compare a document's pending events and spawns with the given
-// set, by sequence number. With "$eq" they must be the same. With "$setIsSubset" the set may hold more. Entry
-// kinds that relays do not deliver are ignored. If the set includes timers, the timers field must be unchanged.
+// pendingEntriesFilter returns conditions that compare the sequence numbers of a document's pending events and spawns with those in
+// s. With the operator "$eq", they must be the same. With "$setIsSubset", s may hold more than the document. Entry kinds that
+// relays do not deliver are ignored. If s includes timers, the timers field must be as the claim read it.
 func (r *Rules) pendingEntriesFilter(operator string, s *EntrySet) (conditions bson.D) {
 	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
 		return cheaper

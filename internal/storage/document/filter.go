@@ -86,8 +86,8 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter checks that a commit that was already seen in the document has not been lost in a server
-// crash. It matches if the commit's ID is still stored, or if so many commits followed that the ID was
+// AppliedFilter returns a filter that confirms that the commit, which a read has already found in the document, was not lost in a
+// later server crash. The filter matches if the commit's ID is still stored, or if so many commits have followed that the ID was
 // overwritten.
 func (c *Commit) AppliedFilter() bson.D {
 	return append(ByID(c.ID), mayContainCommitIDFilter(c.OldVersion+1, c.CommitID))

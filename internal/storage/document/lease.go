@@ -6,14 +6,13 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// Lease is the decoded lease of a document. A lease is the exclusive right to deliver the document's pending
-// entries. It also records the delivery attempts of the first pending entry.
+// Lease is the decoded lease of a document. A lease is the exclusive right to deliver the document's pending entries. It also
+// records the delivery attempts of the first pending entry.
 //
-// A stored handler error resets Crashes, and a clean stop leaves it unchanged. A relay that takes over an expired lease dead-letters the
-// entry named by FinalID, even if that entry is no longer first.
+// Storing a handler error resets Crashes. A relay that stops cleanly leaves Crashes unchanged.
 //
-// The stored lease also lists the timers that it has acked, in acked_timers. A timer has no identity besides its path and time, so a
-// repeated ack could otherwise remove the timer's replacement.
+// FinalID enforces MaxAttempts after a crash. If the lease expires during an entry's last attempt, the next relay dead-letters that
+// entry, even if another entry has since become first and restarted the attempt count.
 type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time
@@ -28,7 +27,7 @@ type Lease struct {
 	FailingSince float64 // time of the first handler error for the entry named by Head
 	HasFailed    bool    // FailingSince is set
 	Head         string  // ID of the entry that Attempts refers to, such as "outbox:7"; empty means the first pending entry
-	FinalID      string  // the entry whose last attempt has started; it is kept if another entry moves ahead
+	FinalID      string  // ID of the entry whose last allowed attempt has started
 	Cause        string  // last handler error for the entry named by Head
 	StuckSince   float64 // time of the first failure or crash; 0 if unknown
 	RetryAt      float64 // when a failed event may be retried, if timers may fire in the meantime; otherwise 0
@@ -89,14 +88,17 @@ func LeasedQuery(ids []string, token string) Query {
 	return Query{Filter: append(AnyID(ids), e("lease.token", token)), Fields: LeasedFields}
 }
 
-// IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can
-// deliver new entries without claiming it again. The query excludes a paused execution, and one in which another
-// caller dead-lettered an entry under this lease. The holder must first ack that entry, which removes the dead
-// letter. With CountsEveryAttempt, the query also excludes a lease that names an entry.
+// IntactLeaseQuery returns a query for an execution that is still leased with token, so that the holder can deliver new entries
+// without claiming it again. The query finds nothing if the holder must finish its lease first:
+//   - The execution is paused.
+//   - Another caller has dead-lettered an entry during this lease. The holder's ack must first remove that dead letter.
+//   - CountsEveryAttempt is set, and the lease has lease.head.
 func (r *Rules) IntactLeaseQuery(id, token string) Query {
 	q := LeasedQuery([]string{id}, token)
 	q.Filter = append(q.Filter, e("dead.in_flight", op("$ne", token)), notPausedFilter)
-	if r.CountsEveryAttempt { // a lease that names an entry counts the attempts of no other
+	// If lease.head is set, the attempt count applies only to that entry. If the holder went on to a new entry and crashed, the next
+	// claim would report attempt 1, as if no handler had begun the new entry.
+	if r.CountsEveryAttempt {
 		q.Filter = append(q.Filter, e("lease.head", op("$exists", false)))
 	}
 	return q

@@ -8,7 +8,7 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 // LeaseSize selects how many lease fields a claim stores.
 type LeaseSize int
 
-// The forms of a stored lease, from most to fewest bytes. A claim tries the next if the document is full.
+// The forms of a stored lease, from largest to smallest. If a form does not fit in the document, the claim tries the next.
 const (
 	FullLease    LeaseSize = iota
 	CompactLease           // omits details such as the error text; also removes default-valued document fields

@@ -59,7 +59,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 // ReleasedLease returns an expression for the lease after its holder releases it. Every claim adds one to the
 // attempt count in advance. A release is not an attempt, so the expression subtracts that one.
 func (r *Rules) ReleasedLease(now float64) bson.D {
-	// If this holder has started nothing, lease.final is that of an earlier one.
+	// lease.queued shows that this holder has called no handler. So if lease.final is set, an earlier holder crashed during that
+	// entry's last attempt. Keep lease.final, or the entry could get more than MaxAttempts attempts.
 	hasCrashedFinalAttempt := and(leaseWasWaitingForWorkerExpr, not(isUnset("$lease.final")))
 	return cond(and(r.firstEntryWasAttemptedExpr(), or(compare("$lease.attempts", "$gt", 1), not(isUnset("$lease.postponed")))),
 		bson.D{
@@ -71,9 +72,9 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 		cond(hasCrashedFinalAttempt, bson.D{e("until", now), e("final", "$lease.final")}, NoLease))
 }
 
-// RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder,
-// and blocks all claims until the retry time, even if a commit adds work. The attempt counts against the
-// first pending event, spawn or timer, but only if failed includes it or is empty.
+// RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder, and blocks all claims
+// until the retry time, even if a commit adds work. failed lists the entries whose delivery failed. The attempt counts against the
+// first pending entry if failed includes that entry, or if failed is empty.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
@@ -94,8 +95,9 @@ func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.
 	})
 }
 
-// PostponedLease returns an expression for a RetryLease that has the attempt and crash counts from before the attempt.
-// It counts the postponement instead.
+// PostponedLease returns an expression for the lease to store after a handler call was postponed, for example because of a write
+// conflict. retryLease is the result of RetryLease. A postponement must not bring the entry closer to being dead-lettered, so the
+// expression restores the attempt and crash counts from before the call, and increments lease.postponed instead.
 func (r *Rules) PostponedLease(retryLease any) bson.D {
 	return letExpr("retry", retryLease, mergeObjects("$$retry", bson.D{
 		e("attempts", op("$max", bson.A{0, op("$subtract", bson.A{"$$retry.attempts", 1})})),
@@ -113,9 +115,9 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 // removes the lease, and empties the event and spawn arrays that relays are configured to deliver. It needs
 // no pipeline, so it costs a quarter as much as FinishLease.
 //
-// To protect undelivered work, the filter matches only if the entries argument includes everything in those
-// arrays. Entries that were already acked may be included too. If relays are configured to deliver timers,
-// then either entries includes all timers of each execution, or no execution may have any.
+// So that no undelivered entry is deleted, the filter matches only if entries includes everything in those arrays. entries may also
+// include entries that were already acked. If relays deliver timers, then either entries must include all timers of each execution,
+// or the executions must have no timers.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)), notPausedFilter)
 	filter = append(filter, r.pendingEntriesFilter("$setIsSubset", entries)...)
@@ -128,7 +130,9 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 	unset := bson.D{e("lease", ""), e("due_at", ""), e("stuck_at", "")}
 	if r.Relayed.Has(Timers) {
 		unset = append(unset, e("timer_at", ""), e("timers_carried", ""))
-		if entries.has(Timers) { // a timer that was acked and then set again looks unchanged
+		// If a handler has acked a timer and set it again for the same time, the timers field looks unchanged, and the update would
+		// delete the new timer. So require that no timer was acked under this lease.
+		if entries.has(Timers) {
 			filter, set = append(filter, e(ackedTimersField, nil)), append(set, e("timers", bson.D{}))
 		} else {
 			filter = append(filter, e("timers", bson.D{}))

@@ -100,9 +100,9 @@ func restoreEventRetryStateStage(now float64, timer any) bson.D {
 	return setLeaseStage(cond(isSubdocumentExpr(failedEventRetryStatePath), restored, "$lease"))
 }
 
-// stageToResetRetryIfEntryChanged returns a stage that forgets the attempt count and backoff of a failed event or timer
-// once that entry is no longer the next to deliver. The stage applies only if onlyIfExpr is true, and the lease has a
-// separate backoff for events or timers (see IsSplit).
+// stageToResetRetryIfEntryChanged returns a stage that removes the attempt count and backoff of a failed event or timer once that
+// entry is not the next of its kind to deliver. Otherwise, after a commit has cancelled a failing timer, the next timer would wait
+// for the cancelled timer's backoff. The stage applies only to a split lease (see IsSplit), and only if onlyIfExpr is true.
 func (r *Rules) stageToResetRetryIfEntryChanged(now float64, onlyIfExpr any) bson.D {
 	var pending bson.A
 	for _, kind := range SequencedKinds {

@@ -12,8 +12,9 @@ type AttemptStart struct {
 	Delivered []Key  // earlier entries of the lease that are not yet acked
 }
 
-// Update returns the update that stores the start. If the lease then expires, the next claim counts a crash against this entry, and
-// not against one that was delivered before it. With compact, the update adds no field, so that it fits a full document.
+// Update returns the update that records the start of the attempt, and acks the entries in Delivered. If the process then crashes,
+// the next claim counts the crash against this entry, and not against an entry that was delivered before it. If compact is true,
+// the update adds no field, so that it fits in a document at the 16 MiB limit.
 func (a AttemptStart) Update(compact bool) (stages bson.A) {
 	if len(a.Delivered) > 0 {
 		stages = AckUpdate(a.Delivered, !compact)
@@ -29,7 +30,8 @@ func (a AttemptStart) Update(compact bool) (stages bson.A) {
 	return stages
 }
 
-// storedEntryIDExpr returns an expression for k's ID as a claim computes it. That of a timer has its stored name and time.
+// storedEntryIDExpr returns an expression for the ID of entry k, exactly as a claim would compute it for lease.head. For a timer,
+// the expression uses the name and time that the document stores, because k allows for several spellings of the name.
 func (k Key) storedEntryIDExpr() any {
 	if k.Kind != Timers {
 		return entryIDExpr(k.Kind, k.Seq)

@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// A relay spends only a limited time on one execution. If entries remain when the time is up, the relay gives
-// up the lease and limits the next lease:
+// A relay spends only a limited time on one execution. If entries remain when the time is up, the relay finishes its lease, and
+// stores one of two fields that limit the next lease:
 //
 //   - If only events remain, lease.carry caps how many entries the next lease reads. It avoids reading far
 //     more than can be delivered in time. The cap is twice the number delivered, up to MaxLeaseEntries.

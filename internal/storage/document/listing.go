@@ -43,9 +43,9 @@ func (l Listing) pageFilter(afterID string) bson.D {
 	if l.RootsOnly {
 		filter = append(filter, e("parent_id", nil))
 	}
-	// Documents of the Python library harel have no status or parent_id field, so return them all for the
-	// caller to check. Select them by the missing status. A missing parent_id would also match mongostore's
-	// own root executions.
+	// Documents of the Python library harel have no status or parent_id field, so return them all for the caller to check. Recognize
+	// them by the missing status. A filter on a missing parent_id would also match mongostore's own root executions, whose parent_id
+	// is null.
 	if l.ParentID != "" {
 		byParent := bson.D{e("parent_id", l.ParentID)}
 		return op("$or", bson.A{slices.Concat(filter, byParent, l.statusFilter(), l.updatedAndFinishedBeforeFilter()), slices.Concat(filter, missingStatusFilter)})

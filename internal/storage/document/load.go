@@ -40,8 +40,8 @@ var loadProjection = bson.D{
 
 var encodedLoadProjection = rawbson.MustMarshal(loadProjection)
 
-// LoadFields returns the projection for Load: the snapshot, the KnownState fields and those of IsBusy, but no
-// arrays that can grow. If eventID is not empty, HasProcessed can tell from the result whether that event was processed.
+// LoadFields returns the projection for Load: the snapshot, and the fields that KnownState and IsBusy read. It omits the arrays
+// that can grow. If eventID is not empty, HasProcessed can read from the result whether that event was processed.
 func LoadFields(eventID string) any {
 	if eventID == "" {
 		return encodedLoadProjection
@@ -53,8 +53,8 @@ func loadProjectionWith(processed bson.D) bson.D {
 	return append(slices.Clip(loadProjection), e("processed", processed))
 }
 
-// LoadQuery returns a query for the LoadFields of several executions. Each is checked only for its own event
-// IDs, because executions often share such IDs.
+// LoadQuery returns a query for the LoadFields of several executions. In each result, the processed field holds only the event IDs
+// that were requested for that execution. One list for all would make the results larger, because executions often share event IDs.
 func LoadQuery(eventIDsByExecution map[string][]string) Query {
 	ids, eventIDs, hasEvents := make([]string, 0, len(eventIDsByExecution)), bson.A{}, false
 	for id, own := range eventIDsByExecution {

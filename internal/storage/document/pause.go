@@ -6,11 +6,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// An execution is paused while it has the field paused_at. Claims skip it, and its due_at is PausedDueAt even if
-// nothing is pending, so the due_at index finds every paused execution. A commit may lower due_at, and the next
-// claim restores it.
+// An execution is paused while it has the field paused_at. Claims skip a paused execution. Its due_at is PausedDueAt even if
+// nothing is pending, so that the due_at index can list all paused executions. A commit that adds an entry may lower due_at. The
+// next claim that reads the execution then sets due_at back to PausedDueAt.
 
-// PausedDueAt is a time near the end of the year 9999.
+// PausedDueAt is the due_at of a paused execution: a time near the end of the year 9999.
 const PausedDueAt float64 = maxUnixSeconds - 800
 
 var (
@@ -19,10 +19,11 @@ var (
 	pausedFilter    = e("paused_at", op("$exists", true))
 	hasNoHolderExpr = isUnset("$lease.token")
 
-	pausedAfterRestoreFilter = e("$expr", compare("$restored_at", "$eq", "$paused_at")) // also matches if both are missing
+	// pausedAfterRestoreFilter matches a pause that PauseAfterRestore began. It also matches a document that has neither field.
+	pausedAfterRestoreFilter = e("$expr", compare("$restored_at", "$eq", "$paused_at"))
 )
 
-// PausedSince returns when the execution was paused, or 0 if that time is damaged.
+// PausedSince reports whether the execution is paused, and since when. since is 0 if the stored time is damaged.
 func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
 	stored := doc.Lookup("paused_at")
 	if at, ok := ReadSeconds(stored); ok {
@@ -31,12 +32,15 @@ func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
 	return 0, stored.Type != 0
 }
 
-// Committed matches the execution with the given ID, unless it has only trace steps.
+// Committed matches the execution with the given ID, but not a document that AppendTrace created before the first commit.
 func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFilter) }
 
-// rescheduleStages returns the stages that recompute due_at and stuck_at for a caller that does not hold the lease.
-// They give a paused execution an endless backoff, because relays of earlier releases ignore paused_at. They also keep
-// the execution blocked until the time that saveRevokedLeaseStage has saved.
+// rescheduleStages returns the stages that recompute due_at and stuck_at for a caller that does not hold the lease. The stages
+// first extend the backoff (lease.until) in two cases:
+//   - If Interrupt has revoked a lease, the backoff lasts until the time that saveRevokedLeaseStage saved. Otherwise a second
+//     handler could start while the interrupted handler is still running.
+//   - If the execution is paused and has no holder, the backoff lasts until PausedDueAt. Otherwise a relay of an earlier release,
+//     which ignores paused_at, would deliver the execution's entries.
 func (r *Rules) rescheduleStages(now float64) bson.A {
 	const revokedUntil = "$revoked_until"
 	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"), bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
@@ -48,19 +52,22 @@ func (r *Rules) rescheduleStages(now float64) bson.A {
 	}
 }
 
-// saveRevokedLeaseStage saves the end time of a lease that Interrupt has revoked, because the interrupted handler may
-// be running until then. It copies the time to a top-level field, since the next stages may shorten or remove the
-// lease. rescheduleStages must follow.
+// saveRevokedLeaseStage copies the end time of a lease that Interrupt has revoked to a temporary top-level field. Later stages may
+// shorten or remove the lease, and a relay could then claim the execution while the interrupted handler is still running. The
+// pipeline must end with rescheduleStages, which moves the time back into the lease.
 var saveRevokedLeaseStage = op("$set", op("revoked_until", "$lease.revoked_until"))
 
-// Pause returns the conditions and update that pause an execution. They also take over a pause of PauseAfterRestore, or an operator could
-// not keep one doubtful run from being resumed with the others.
+// Pause returns the conditions and update that pause an execution. If PauseAfterRestore has already paused the execution, the
+// update turns that pause into an ordinary one. An operator can thus keep one run paused while ResumeAfterRestore resumes all the
+// others.
 func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	conditions = op("$or", bson.A{bson.D{notPausedFilter}, bson.D{pausedAfterRestoreFilter}})
 	return conditions, r.pauseStages(now, removeField)
 }
 
-// PauseAfterRestore is like Pause, and marks the pause. The mark repeats the time, because the Resume of earlier releases leaves it behind.
+// PauseAfterRestore is like Pause, but also sets restored_at, by which ResumeAfterRestore recognizes the pause. That field is a
+// copy of paused_at instead of a flag, because the Resume of an earlier release does not remove it. A leftover flag would make
+// ResumeAfterRestore end a later, ordinary pause.
 func (r *Rules) PauseAfterRestore(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, r.pauseStages(now, now)
 }
@@ -75,14 +82,15 @@ func IsPausedAfterRestore(doc bson.Raw) bool {
 	return mark.Type != 0 && mark.Equal(doc.Lookup("paused_at"))
 }
 
-// ResumeAfterRestore is like Resume, but leaves a pause that PauseAfterRestore has not begun.
+// ResumeAfterRestore is like Resume, but its conditions match only a pause that PauseAfterRestore began.
 func (r *Rules) ResumeAfterRestore(now float64) (conditions bson.D, update bson.A) {
 	conditions, update = r.Resume(now)
 	return append(conditions, pausedAfterRestoreFilter), update
 }
 
-// Resume returns the conditions and update that end a pause and any backoff. The duration of the pause is not counted
-// in how long an entry has been failing.
+// Resume returns the conditions and update that end a pause and any backoff. The update also moves the time of an entry's first
+// failure (lease.since) forward by the duration of the pause. Otherwise the pause would count as time spent failing, and after a
+// long pause a single further error could dead-letter the entry.
 func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	pausedFor := op("$subtract", bson.A{now, ifNull(timeOrNullExpr("$paused_at"), now)})
 	skipPause := func(state string) bson.D {
@@ -94,8 +102,9 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 
-// updateRetryStatesStage returns a stage that merges fields into the lease. A split lease also holds the retry state of
-// an event or a timer in a subdocument. The stage merges setAside(path) into each such subdocument.
+// updateRetryStatesStage returns a stage that merges fields into the lease. A lease can also hold a second attempt count and
+// backoff in the subdocument lease.passed or lease.timer; see lease_split.go. For each of those that exists, the stage calls
+// setAside with the subdocument's path, and merges the result into the subdocument.
 func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bson.D {
 	nested := func(field, path string) bson.D {
 		return cond(isSubdocumentExpr(path), op(field, mergeObjects(path, setAside(path))), nil)
@@ -107,7 +116,8 @@ func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bs
 // RetryNow returns the conditions and update that end a backoff. They also correct a due_at that is far too
 // late, as it is after a backoff was removed from the document by hand.
 //
-// No other update moves lease.until before lease.revoked_until.
+// RetryNow is the only update that ends the wait after Interrupt (lease.revoked_until), during which the interrupted handler may
+// still be running.
 func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
 	backoffEnd := op("$max", bson.A{
 		timeOrNullExpr("$lease.until"), timeOrNullExpr(eventRetryAtPath),
@@ -138,19 +148,23 @@ func leaseIsHeldExpr(now float64) bson.D {
 	return and(leaseStillHasTokenExpr, compare(activeLeaseEndExpr(now), "$ne", nil))
 }
 
-// MayHaveHolderExpr is true while a lease lasts, even if Interrupt has revoked it.
+// MayHaveHolderExpr returns an expression that tests whether a handler may be running for the execution. That is so until the
+// lease's end time, even if Interrupt has revoked the lease, because the holder may not have noticed yet.
 func MayHaveHolderExpr(now float64) bson.D {
 	return or(leaseIsHeldExpr(now), compare(timeOrNullExpr("$lease.revoked_until"), "$gt", now))
 }
 
-// RevokeExpiredLease is like Interrupt, for the expired lease of a paused execution. No claim replaces that, so its holder could renew it.
+// RevokeExpiredLease returns the conditions and update that remove the token from the expired lease of a paused execution. Normally
+// the next claim replaces that token, but no relay claims a paused execution. Without this update, a stalled holder could wake up,
+// renew its lease, and continue a run that an operator is rewinding.
 func (r *Rules) RevokeExpiredLease(now float64) (conditions bson.D, update bson.A) {
 	conditions = bson.D{pausedFilter, e("$expr", and(leaseStillHasTokenExpr, not(leaseIsHeldExpr(now))))}
 	return conditions, append(bson.A{r.stageToStoreNextEntryIDInLease(), removeHolderStage}, r.rescheduleStages(now)...)
 }
 
-// Interrupt returns the conditions and update that turn a live lease into a failed attempt. The backoff ends when
-// the lease would have, because the holder may not notice the loss before then.
+// Interrupt returns the conditions and update that revoke a live lease and record a failed attempt. The execution then backs off
+// until the lease would have expired. The holder may not notice the loss before that time, so an earlier claim could run two
+// handlers for the execution at once.
 func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update bson.A) {
 	orNow := func(path string) bson.D { return op("$min", bson.A{timeOrNullExpr(path), now}) }
 	stages := bson.A{
@@ -161,7 +175,7 @@ func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update 
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, append(stages, r.rescheduleStages(now)...)
 }
 
-// CompactInterrupt is like Interrupt, but for a full document. It records neither the cause nor the time of the failure.
+// CompactInterrupt is like Interrupt, but for a document at the 16 MiB limit. It records neither the cause nor the time of the failure.
 func CompactInterrupt(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, bson.A{removeHolderStage}
 }

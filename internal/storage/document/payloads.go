@@ -2,7 +2,8 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// The projections in this file replace each payload, which can have megabytes, with the smallest valid value.
+// These projections serve listings that show no payloads. An event or a child's input can have megabytes, so they replace each with
+// the smallest value that still decodes.
 var (
 	// StuckFieldsWithoutPayloads can replace the Fields of StuckQuery.
 	StuckFieldsWithoutPayloads = bson.D{

@@ -11,17 +11,17 @@ import (
 // needsPipelineUpdate reports whether the commit must be sent as an aggregation pipeline. A pipeline costs
 // about twice as much as update operators, so it is used only for what they cannot do well.
 func (c *Commit) needsPipelineUpdate() bool {
-	// Another library made the last commit, and may have left the trace or the processed event IDs very long.
-	// A pipeline trims them, because $push with $slice takes quadratic time: 60,000 IDs exceed any timeout.
+	// If another library made the last commit, the trace or the list of processed event IDs may be very long. Trim them with a
+	// pipeline, because $push with $slice takes quadratic time: with 60,000 IDs, the commit would time out.
 	trims := c.Mode == ModeUpdate && !c.Base.StoredIsCurrent && (c.Processed != "" && !c.AlreadyProcessed || c.Trace != nil)
 	// The server rejects $pull and $push on the same array (error 40).
 	pulls := false
 	for _, kind := range SequencedKinds {
 		pulls = pulls || c.Mode != ModeFillStub && len(c.Acks.Seqs[kind]) > 0 && c.Count(kind) > 0 && !(kind == Outbox && c.MayReplaceEvents)
 	}
-	// Only a pipeline can compute values from the stored document: the trace step's position, if concurrent
-	// AppendTrace calls keep moving the end of the trace, and whether dead letters remain (if not, dead_at is
-	// removed).
+	// Two other cases need a value that is computed from the stored document, which only a pipeline can do. With ServerTraceIndex,
+	// that value is the trace step's position. With RemovesDeadLetters, it is whether any dead letters remain, which decides whether
+	// dead_at is removed.
 	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
 }
 

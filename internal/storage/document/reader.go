@@ -20,7 +20,7 @@ type Reader struct {
 	Damage *Damage // first damaged field, or nil
 
 	doc bson.Raw
-	// The offsets at which the first elements of doc end, found on first use. Unlike a slice, the array needs no allocation.
+	// fieldEnds holds the offsets at which the first fields of doc end. Field fills it on first use. It is an array to avoid an allocation.
 	fieldEnds [24]int32
 	numFields int
 }

@@ -36,9 +36,9 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if the
-// commit requires a lease that is no longer held. needsNewSeqs is true if the commit's events or spawns need new
-// sequence numbers: theirs are not above all that the document has used, or come from a range that it no longer owns.
+// Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if the commit requires a
+// lease that is not held any more. needsNewSeqs is true if the commit's events or spawns need new sequence numbers. That is so if
+// the document has already used an equal or higher number, or if the execution has lost the SeqRange that the numbers came from.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
@@ -95,7 +95,8 @@ func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 // not record that number in seq_hi, so the pending entries and dead letters are scanned too.
 func highestSeq(doc bson.Raw, kind Kind) int64 { return slices.Max(recordedSeqs(doc, kind)) }
 
-// recordedSeqs returns the sequence numbers of one kind in doc. The first is that of seq_hi, or 0.
+// recordedSeqs returns the sequence numbers of one kind in doc's seq_hi, pending entries and dead letters. The first element is the
+// number from seq_hi, or 0, so the result is never empty.
 func recordedSeqs(doc bson.Raw, kind Kind) []int64 {
 	high, _ := rawbson.WholeNumber(rawbson.LookupNested(doc, "seq_hi", kind.Name()))
 	seqs := []int64{high}

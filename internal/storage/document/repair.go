@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// Fix is an update that repairs fields of one document. Its conditions fail if another writer has replaced the damaged
-// value, so it is safe to send concurrently with other writes, and more than once.
+// Fix is an update that repairs fields of one document. Its conditions fail if another writer has replaced the damaged value. A Fix
+// is therefore safe to send more than once, and concurrently with other writes.
 type Fix struct {
 	Fields     []string // the top-level fields that it repairs
 	Conditions bson.D
@@ -131,10 +131,11 @@ func MalformedEntryFix(doc bson.Raw, entry MalformedEntry, cause string, now flo
 	return Fix{[]string{field}, op("$expr", isStored), BuryMalformed(entry, cause, now)}
 }
 
-// BookkeepingFixes returns the fixes of the fields that are neither entries nor derived from other fields. Each
-// keeps the valid parts of its field.
+// BookkeepingFixes returns the fixes for fields such as trace, labels and lease, which neither hold pending entries nor can be
+// recomputed from other fields. Each fix keeps the valid parts of its field.
 func (r *Rules) BookkeepingFixes(doc bson.Raw, now float64) (fixes []Fix) {
-	for _, c := range fieldsCommitsModifyInPlace { // a commit in a transaction cannot repair a null
+	// Replace nulls too. An ordinary commit repairs a null itself, with RepairNull, but a commit in a transaction cannot.
+	for _, c := range fieldsCommitsModifyInPlace {
 		if v := doc.Lookup(c.name); v.Type != 0 && rawbson.IsMissing(v) {
 			fixes = append(fixes, replaceField(doc, c.name, literal(c.emptyValue)))
 		}

@@ -11,11 +11,12 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// isOnlyTrace reports whether AppendTrace created doc, as opposed to an execution that has lost its version and snapshot.
+// isOnlyTrace reports whether AppendTrace created doc and no commit has followed. A damaged execution can also lack its version and
+// snapshot, but it still has an outbox field.
 func isOnlyTrace(doc bson.Raw) bool { return Read("", doc).IsStub() && doc.Lookup("outbox").Type == 0 }
 
-// SnapshotDamage returns why no Go type can load the snapshot of doc, or nil. A binary snapshot is not checked, because
-// decoding it requires its codec and its Go type.
+// SnapshotDamage returns the damage that keeps every Go type from loading the snapshot of doc, or nil if there is none. A binary
+// snapshot is not checked, because decoding it requires its codec and its Go type.
 func SnapshotDamage(doc bson.Raw) *Damage {
 	if isOnlyTrace(doc) {
 		return nil
@@ -29,8 +30,9 @@ func SnapshotDamage(doc bson.Raw) *Damage {
 	return r.Damage
 }
 
-// DerivedFixes returns the fixes of the fields that are computed from other fields. Those other fields must be valid. Unlike
-// Adopt, it does not change a time that is merely earlier than necessary, because healthy documents have such times.
+// DerivedFixes returns the fixes for fields such as status and due_at, which are computed from other fields. Those other fields
+// must be valid. Unlike Adopt, DerivedFixes leaves a due_at or timer_at that is merely too early, because healthy documents have
+// such times.
 func (r *Rules) DerivedFixes(doc bson.Raw, now float64) (fixes []Fix) {
 	if isOnlyTrace(doc) {
 		if !isTime(doc.Lookup("finished_at")) {
@@ -67,8 +69,9 @@ func highestRecordedVersion(doc bson.Raw) int64 {
 	return version
 }
 
-// headerFix returns the fix of the fields that copy values from the snapshot. If mongostore made the last commit, only
-// damaged fields are replaced, because its snapshots need not contain these values.
+// headerFix returns the fix for the top-level copies of snapshot values, such as status. If another library made the last commit,
+// the fix replaces damaged and outdated copies. If mongostore made it, the fix replaces only damaged copies, because mongostore's
+// snapshots need not contain these values, and a difference therefore proves nothing.
 func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	isOwnCommit := SlotOf(doc, version).IsForVersion(version)
@@ -79,7 +82,9 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 		row, _ = RowOf([]byte(text))
 		row.DefinitionID = cmp.Or(row.DefinitionID, definition)
 	}
-	mayBeStale := !isOwnCommit && (hasRow || rawbson.IsMissing(doc.Lookup("status"))) // with a status, a stale finished_at would allow a purge
+	// If status is missing, the fix adds one even without a readable snapshot. It must then also remove an outdated finished_at, which
+	// could otherwise let a purge delete a running execution.
+	mayBeStale := !isOwnCommit && (hasRow || rawbson.IsMissing(doc.Lookup("status")))
 	set, lostText := bson.D{}, false
 	for _, field := range r.copyFieldsFromSnapshot(row, now) {
 		if stored := doc.Lookup(field.Key); isDamagedHeaderField(field.Key, stored) || mayBeStale && r.isStaleHeaderField(field.Key, stored, row) {
@@ -91,7 +96,9 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 	if !isOwnCommit || lostText {
 		fix.Conditions = unchangedCondition(doc, "version", "commits")
 	}
-	if isOwnCommit && lostText { // without the commit ID, Load takes the header from the snapshot, and the next commit rewrites it
+	// The snapshot could not be read here, so the fix cannot restore the damaged field's real value. Remove the commit ID, so that
+	// Load takes the header from the snapshot instead of from these copies. The next commit then rewrites them.
+	if isOwnCommit && lostText {
 		fix.Fields, fix.Update = append(fix.Fields, "commits"), append(fix.Update, op("$unset", "commits."+SlotKey(version)))
 	}
 	return fix
@@ -129,10 +136,11 @@ func (r *Rules) isStaleHeaderField(name string, v bson.RawValue, row Row) bool {
 // scheduleFix returns the fix of due_at, timer_at and stuck_at, if one of them is damaged, missing or too late.
 func (r *Rules) scheduleFix(doc bson.Raw, now float64) Fix {
 	fix := Fix{Update: r.rescheduleStages(now)}
-	for name, tolerance := range map[string]float64{"due_at": longLeaseThresholdSeconds, "timer_at": 0, "stuck_at": 0} { // the writer's clock may be ahead
+	// due_at may be up to a minute too late without counting as damaged, because the process that wrote it may have a clock that runs ahead.
+	for name, tolerance := range map[string]float64{"due_at": longLeaseThresholdSeconds, "timer_at": 0, "stuck_at": 0} {
 		stored, isValid := ReadSeconds(doc.Lookup(name))
 		latest, isNeeded := ReadSeconds(rawbson.LookupNested(doc, "recomputed", name))
-		if name == "due_at" { // any past time lets relays find an overdue timer
+		if name == "due_at" { // any due_at in the past lets relays find an overdue timer, so it is not too late
 			latest = max(latest, now)
 		}
 		if !isValid && (isNeeded || doc.Lookup(name).Type != 0) || isNeeded && stored > latest+tolerance {

@@ -14,8 +14,9 @@ import (
 // writing to a counter. The zero value means that no range is stored.
 type SeqRange struct {
 	Last int64 // 0 if the execution has no usable range
-	// Interrupted is true if a writer that ignores ranges, such as the Python library harel, may have used a number
-	// that seq_hi does not show. Only a number that is newly taken from the counter is then sure to be higher.
+	// Interrupted is true if a writer that ignores ranges, such as the Python library harel, may have used a number that seq_hi does
+	// not show. The next number must then be newly taken from the counter. A number that was reserved earlier could be lower than that
+	// writer's, which would put the execution's events out of order.
 	Interrupted bool
 
 	checksum int64
@@ -71,8 +72,9 @@ func (c *Commit) appendRanges(dst []byte, prefix string) []byte {
 	return dst
 }
 
-// appendRangesUnchangedConditions appends filter conditions that the ranges are still as they were read. If the caller
-// never loaded the execution, the filter has no commit ID, and would otherwise match a deleted and recreated execution.
+// appendRangesUnchangedConditions appends filter conditions that the execution's ranges are still as they were read. The commit ID
+// in the filter normally ensures that, but the filter has none if the caller never loaded the execution. The commit could then
+// match a deleted and recreated execution, and use numbers from a range that the new execution does not own.
 func (c *Commit) appendRangesUnchangedConditions(dst []byte) []byte {
 	for _, kind := range SequencedKinds {
 		if r := c.Base.SeqRanges[kind]; r.Last != 0 {
@@ -86,8 +88,8 @@ func (c *Commit) appendRangesUnchangedConditions(dst []byte) []byte {
 func (c *Commit) refreshRange(doc bson.Raw, kind Kind) {
 	before, stored := c.Base.SeqRanges[kind], readRange(c.ID, kind, c.OldVersion, doc.Lookup("seq_hi"))
 	c.Base.SeqRanges[kind] = stored
-	// An earlier attempt of this commit may still be in flight. Taking new numbers is safe only if that attempt's
-	// filter can no longer match.
+	// Ask for new numbers only if the stored checksum has changed. An earlier attempt of this commit may still be in flight with the
+	// old numbers, and only a changed checksum guarantees that its filter cannot match.
 	if before.Last != 0 && before.checksum != stored.checksum {
 		c.rangeHasChanged = true
 	}

@@ -18,8 +18,8 @@ import (
 // Commits, acks without a lease, and relays of earlier releases do not update stuck_at. The field can
 // therefore be stale until a relay or Adopt recomputes it.
 
-// stuckSinceExpr returns an expression for when a previously attempted entry became stuck: the time of its
-// first handler error or first lease expiry.
+// stuckSinceExpr returns an expression for when a previously attempted entry became stuck: the time of its first handler error, or
+// of its first expired lease.
 func stuckSinceExpr(now float64) bson.D {
 	return op("$min", bson.A{"$lease.stuck", "$lease.since", "$lease.until", now})
 }

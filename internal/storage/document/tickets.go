@@ -28,7 +28,7 @@ func (c *Commit) appendRunFields(dst []byte) []byte {
 	return bsoncore.AppendDocumentElement(dst, "tickets", c.Tickets)
 }
 
-// appendUnleasedCondition makes the commit fail while a relay holds the lease.
+// appendUnleasedCondition appends the filter conditions for RequiresPause or RequiresNoLease, if the commit has either.
 func (c *Commit) appendUnleasedCondition(dst []byte) []byte {
 	if c.RequiresPause {
 		return appendConditions(dst, bson.D{pausedFilter, e("$nor", bson.A{op("$expr", MayHaveHolderExpr(c.Now))})})
@@ -39,8 +39,9 @@ func (c *Commit) appendUnleasedCondition(dst []byte) []byte {
 	return appendConditions(dst, op("$nor", bson.A{bson.D{e("lease.token", op("$exists", true)), e("lease.until", op("$gt", c.Now))}}))
 }
 
-// NudgeUpdate returns an update that makes the timer "nudge" due, without a commit. The timer always gets another time,
-// even on a clock that stands still. A relay that is delivering the old timer then keeps the new one.
+// NudgeUpdate returns an update that makes the timer named "nudge" due, so that a relay calls the execution's timer handler. It
+// does not change the version. The new fire time always differs from the stored time, even if the clock stands still. Otherwise a
+// relay that is delivering the previous nudge would delete the new one with its ack.
 func NudgeUpdate(now float64) bson.A {
 	const stepSeconds = 0.001
 	atMostNow := func(time any) bson.D { return op("$min", bson.A{now, time}) }

@@ -24,9 +24,8 @@ var earliestTimerWithNameExpr = rawbson.MustMarshal(op("$min", mapExpr(filterExp
 
 var recomputedTimerAtExpr = rawbson.MustMarshal(ifNull(earliestTimerOrNullExpr, removeField))
 
-// RecomputeTimerAt returns the filter and update that reset timer_at to the time of the earliest timer. After
-// a timer is cancelled or deleted, that field may still hold its time, and so be too early. A commit leaves it so, because
-// finding the next timer would cost a read.
+// RecomputeTimerAt returns the filter and update that reset timer_at to the time of the earliest timer. The field can be too early,
+// because a commit that cancels the earliest timer leaves timer_at unchanged: finding the next timer would cost the commit a read.
 func RecomputeTimerAt(ids []bson.RawValue, now float64) (filter bson.D, update bson.A) {
 	return append(AnyRawID(ids), e("timer_at", op("$lte", now))), bson.A{op("$set", op("timer_at", recomputedTimerAtExpr))}
 }

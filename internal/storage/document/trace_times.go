@@ -12,13 +12,14 @@ import (
 )
 
 // The caller defines all fields of a trace step, so the time at which a step was stored is kept separately, in the subdocument
-// trace_at. That is a ring buffer: a step overwrites the slot <index mod ring size>, so a plain $set keeps it bounded.
+// trace_at. That subdocument is a ring buffer. Each step overwrites the slot <index mod ring size>, so a plain $set keeps the size
+// bounded.
 //
-// A slot is an int64: 42 bits of Unix milliseconds, then a tag made of the step's index and a checksum of its other
-// fields. Earlier releases and the Python library harel add steps without updating the ring, and harel may repeat an
-// index. The tag keeps such a step from getting the time of another.
+// A slot is an int64: 42 bits of Unix milliseconds, then a 22-bit tag made of the step's index and a checksum of its other fields.
+// A step gets a slot's time only if the tag matches. Earlier releases and the Python library harel add steps without writing a
+// slot, and harel may repeat an index. Without the tag, such a step would be shown with the time of an older step.
 //
-// A commit outside a transaction drops trace_at if the field is damaged or the document is full.
+// A commit outside a transaction drops trace_at if the field is damaged or the document is at the 16 MiB limit.
 
 const (
 	traceTimesField  = "trace_at"
@@ -35,8 +36,8 @@ func (r *Rules) traceRingSize() int64 {
 	return int64(min(r.TraceMax, maxTraceTimes))
 }
 
-// stepTagBase returns the tag that step would have at index 0. It leaves the low 8 bits to the index, so that steps
-// in different slots cannot share a tag.
+// stepTagBase returns the tag that step would have at index 0. The result is a multiple of maxTraceTimes, so the low 8 bits of a
+// tag come only from the index. Two steps in the ring therefore have different tags, whatever their checksums.
 func stepTagBase(step bson.Raw) int64 {
 	var checksum uint32
 	for field := range rawbson.Elements(step) {

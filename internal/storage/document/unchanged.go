@@ -11,9 +11,9 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// An update for many executions must compare each with its own entries. That normally takes an $expr, which
-// is about a quarter of the server's cost of a delivery. This file builds a cheaper, stricter filter for the
-// usual backlog, in which each execution has one entry.
+// An update that claims or acks many executions must check that each still has the entries that were read from it. That normally
+// takes an $expr, which accounts for about a quarter of the server's cost of a delivery. This file builds a cheaper but stricter
+// filter for the usual backlog, in which each execution has one entry.
 
 // Observed is the part of a document that a claim has read and that later filters compare.
 type Observed struct {

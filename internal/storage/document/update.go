@@ -53,7 +53,9 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	}
 	dst = c.appendRanges(dst, "seq_hi.")
 	if c.restartsAttemptCount() {
-		if r.CountsEveryAttempt { // the holder may go on to the next entry without another write
+		// The holder may start the next entry's handler without another write, so count that attempt here. Otherwise, after a crash, the
+		// next entry would look as if no handler had begun it.
+		if r.CountsEveryAttempt {
 			dst = rawbson.AppendInt(dst, "lease.attempts", 1)
 		} else {
 			dst = bsoncore.AppendStringElement(dst, "lease.head", idMatchingNoEntry)
@@ -69,7 +71,9 @@ func (r *Rules) appendSetFields(dst []byte, c *Commit) []byte {
 	if c.Mode == ModeFillStub {
 		dst = c.appendEmptyDefaultFields(dst)
 	}
-	if r.finishesExecution(c) { // replaces a time from AppendTrace, or from a status that is no longer a finished one
+	// Overwrite finished_at instead of using $min. The document may hold an older time, from AppendTrace or from a status that has
+	// since been removed from Config.FinishedStatuses. With that time, Purge would delete the execution too early.
+	if r.finishesExecution(c) {
 		dst = bsoncore.AppendDoubleElement(dst, "finished_at", c.Now)
 	}
 	return dst
@@ -242,7 +246,8 @@ func (r *Rules) appendUnsetFields(dst []byte, c *Commit) []byte {
 	return c.appendUnsetLabels(dst)
 }
 
-// restartsAttemptCount reports whether the commit acks the entry being delivered, or records progress on it.
+// restartsAttemptCount reports whether the commit resets the lease's attempt count. A commit under a lease normally does, because
+// it acks the entry being delivered or records progress on that entry.
 func (c *Commit) restartsAttemptCount() bool {
 	return c.Acks.Token != "" && !c.Acks.Unrecorded && !c.EndsLease()
 }
@@ -296,7 +301,8 @@ func (r *Rules) DueAt(c *Commit) (at float64, ok bool) {
 	}
 	dueNow := len(c.Emits) > 0 && r.Relayed.Has(Outbox) || len(c.Spawns) > 0 && r.Relayed.Has(Spawns)
 	eventsDueAt := c.Now
-	if c.NewLease != nil { // other relays need not scan past the execution
+	// If the commit takes the lease, its events are due only when that lease ends. Other relays' claims then need not scan past the execution.
+	if c.NewLease != nil {
 		eventsDueAt = c.NewLease.Until
 	}
 	if dueNow && (!ok || eventsDueAt < at) {
@@ -310,12 +316,14 @@ func (r *Rules) finishesExecution(c *Commit) bool {
 	return c.IsFinished && (c.Mode == ModeFillStub || c.Base.StoredIsCurrent && !r.FinalStatuses[c.Base.Stored.Status])
 }
 
-// mayLackFinishedAt reports whether the commit sets finished_at with $min, which keeps the time of an earlier finish.
+// mayLackFinishedAt reports whether the execution may have finished before this commit, but is not known to have a finished_at. The
+// commit then sets the field with $min, which keeps the time of an earlier finish.
 func (r *Rules) mayLackFinishedAt(c *Commit) bool {
 	return c.IsFinished && !r.finishesExecution(c) && !c.Base.HasFinishedAt
 }
 
-// mustUnsetFinishedAt also checks the stored status, because Adopt may have added finished_at since the load.
+// mustUnsetFinishedAt reports whether the new status is unfinished and the document may have a finished_at. If the loaded status
+// was a finished one, the field may exist even though the load did not find it, because Adopt may have added it since.
 func (r *Rules) mustUnsetFinishedAt(c *Commit) bool {
 	return !c.IsFinished && (!c.Base.StoredIsCurrent || c.Base.HasFinishedAt || r.FinalStatuses[c.Base.Stored.Status])
 }

@@ -13,10 +13,10 @@ import (
 const (
 	// MaxLeaseEntries limits the events, the spawns and the timers in one lease, each counted separately.
 	MaxLeaseEntries = 100
-	// MaxFastPathEntries is the most events and spawns that are claimed or acknowledged with a plain update.
-	// Such an update lists every entry in its filter, so for more entries a pipeline update is cheaper.
+	// MaxFastPathEntries is the maximum number of events and spawns that are claimed or acked with a plain update. Such an update
+	// lists every entry in its filter, so for more entries a pipeline update is cheaper.
 	MaxFastPathEntries = 20
-	// MaxFastPathTimerBytes is the same limit for timers, as the size of the field that stores them.
+	// MaxFastPathTimerBytes is the maximum size of the timers field for a plain update, whose filter repeats that whole field.
 	MaxFastPathTimerBytes = 1 << 10
 )
 
@@ -36,11 +36,11 @@ func pendingEntriesProjection(maxEntries any) bson.D {
 	return fields
 }
 
-// claimCandidateProjection fetches an execution's pending events and spawns before it is claimed. One more
-// than MaxFastPathEntries is fetched, to detect that the limit is exceeded.
+// claimCandidateProjection fetches an execution's pending events and spawns before it is claimed. It fetches one more than
+// MaxFastPathEntries of each, to detect that the limit is exceeded.
 //
-// If the document has a lease field, claiming it reads the entries again. So only the first event and spawn
-// are fetched, which is enough to show what is pending.
+// If the document already has a lease field, FastClaim does not apply, and the slower claim reads the entries again. For such a
+// document, the projection fetches only the first event and spawn, which is enough to show what is pending.
 var claimCandidateProjection = rawbson.MustMarshal(pendingEntriesProjection(cond("$lease", 1, MaxFastPathEntries+1)))
 
 // LeasedFields is the projection for reading an execution and its entries after it has been claimed.
