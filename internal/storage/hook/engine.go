@@ -11,8 +11,8 @@ type EngineInternals[Event any] struct {
 	TimeSlice            *time.Duration // after this time, an activation ends early
 	MaxWatchInterval     *time.Duration // how often a long activation reads its run and stores its state
 	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
-	ExtraWriteTime       *time.Duration // added to the time that the write of an outcome gets during a shutdown
-	StreamDelay          *time.Duration // after this time, buffered items are written; zero means the interval of the system clock
+	ExtraWriteTime       *time.Duration // extra time for writing a step's outcome during a shutdown
+	StreamDelay          *time.Duration // after this time, buffered stream items are written; zero means the default interval
 	StreamIdleAfter      *time.Duration // after this time without an item, a reader polls once a second
 	StreamMaxPause       *time.Duration // after this time without a write, a writer checks its lease
 	MaxHistoryCacheBytes *int           // the bound of the cache of checkpoints
@@ -22,7 +22,7 @@ type EngineInternals[Event any] struct {
 
 	// Activate handles a wake event without a relay.
 	Activate func(ctx context.Context, event Event) error
-	// ReadVersions sends the poll for runs that wait for a slot or have an interruptible step.
+	// ReadVersions reads the versions of runs, as the engine's poll does for runs that wait for a slot or have an interruptible step.
 	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
 }
 

@@ -31,12 +31,12 @@ type FlowSupport[Store, Config any] interface {
 type PurgeHook interface {
 	// SelectKept returns those of the finished executions that Purge must keep.
 	SelectKept(ctx context.Context, ids []string) ([]string, error)
-	// BeforePurge is called before each batch is deleted; an error ends the purge. Purge calls after once it has
-	// tried to delete the batch, so any of the executions may still exist then.
+	// BeforePurge is called before each batch is deleted, and an error ends the purge. Purge calls the returned function once it has
+	// tried to delete the batch. That function must not assume that the executions are gone, because any deletion may have failed.
 	BeforePurge(ctx context.Context, ids []string) (after func(context.Context) error, err error)
 }
 
-// RunLeases lets package flow follow and commit a run while it holds the run's lease. Each run is a
+// RunLeases lets package flow check and commit a run in ways that depend on the run's lease or pause. Each run argument is a
 // mongostore.Execution. The methods are documented on their implementations, in flow_support.go of package mongostore.
 type RunLeases interface {
 	LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool)

@@ -1,5 +1,10 @@
-// Package hook lets packages admin and flow call unexported code of packages mongostore and outbox, which register
-// it here. Importing those packages would be a cycle, so hook takes their types as type parameters.
+// Package hook lets other packages of this module call unexported code of packages mongostore, outbox and flow, without adding that
+// code to the public API. The owner of the code calls [Register] from init, and a user calls [Lookup] with the same type arguments:
+//
+//	supportOf := hook.Lookup[flow.Engine, flow.Engine, hook.CronSupport[flow.Context]]().OfStore
+//	logger := supportOf(engine).Logger()
+//
+// Importing the owners would be an import cycle, so hook takes their types as type parameters.
 package hook
 
 import (
@@ -27,13 +32,15 @@ func Lookup[Store, Runner, Queries any]() Provider[Store, Runner, Queries] {
 	return providersByType[reflect.TypeFor[Provider[Store, Runner, Queries]]()].(Provider[Store, Runner, Queries])
 }
 
-// WorkerTransaction is like outbox.Store.Transaction, but returns an error of runner.Postpone if a conflict or an overload lasts.
+// WorkerTransaction runs fn in a transaction, like outbox.Store.Transaction. If write conflicts or an overload persist, it stops
+// retrying and returns an error made by runner.Postpone, so that the caller can free its worker and try again later.
 type WorkerTransaction func(ctx context.Context, fn func(context.Context) error) error
 
 type keepSettingsKey struct{}
 
-// KeepStoredSettings returns a ctx with which Setup and Shard do not record the store's Config. It is for tools,
-// whose Config is not that of the application. Nor does Adopt apply FinishedStatuses to the application's commits.
+// KeepStoredSettings returns a context for tools such as the command, whose Config may differ from the application's. With this
+// context, Setup and Shard do not store the tool's Config as the shared settings. Adopt also does not use the tool's
+// FinishedStatuses to change the finished_at that the application's commits wrote.
 func KeepStoredSettings(ctx context.Context) context.Context {
 	return context.WithValue(ctx, keepSettingsKey{}, true)
 }

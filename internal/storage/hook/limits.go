@@ -24,7 +24,7 @@ type LimitSupport[Store any] interface {
 	WakeDrain(relay any)
 }
 
-// Flusher has work in the background for which Store.Close must wait.
+// Flusher is a component with background work. Store.Close calls Flush to wait for that work.
 type Flusher interface {
 	Flush(ctx context.Context) error
 }

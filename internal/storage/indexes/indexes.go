@@ -1,6 +1,9 @@
-// Package indexes defines and creates the stores' collections and indexes. Creation is idempotent, is safe
-// from concurrent processes, and leaves other indexes unchanged. Indexes affect only performance, never
-// correctness.
+// Package indexes defines and creates the stores' collections and indexes. Creation is idempotent, is safe from concurrent
+// processes, and leaves other indexes unchanged. Indexes affect only performance, never correctness.
+//
+//	err := indexes.Create(ctx, withTimeout, coll, indexes.Executions)
+//
+// A [Spec] describes one index. [Inspect] and [MissingNames] compare a collection with its specs, and change nothing.
 package indexes
 
 import (
@@ -25,7 +28,7 @@ type Spec struct {
 	Keys bson.D
 	// PartialField, if set, restricts the index to documents that have this field.
 	PartialField string
-	// OnlyStrings restricts it further, to those in which PartialField is a string.
+	// OnlyStrings restricts the index further, to documents in which PartialField is a string.
 	OnlyStrings bool
 	// Replaces optionally names the sparse index that earlier releases used instead. Create drops it.
 	Replaces string
@@ -139,9 +142,11 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the required indexes that coll lacks. A sparse version from earlier
-// releases counts as present. A nil result means that the check failed and can be retried. The result is
-// empty but non-nil if none is missing, the user may not list indexes, or an index conflicts with a spec.
+// MissingNames returns the names of the required indexes that coll lacks. A sparse index that an earlier release created in place
+// of a required index counts as present.
+//
+// A nil result means that the check failed and can be retried. The result is empty but not nil if no index is missing, if the user
+// may not list indexes, or if an existing index conflicts with a spec.
 func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []string {
 	state, err := Inspect(ctx, coll, specs)
 	switch {

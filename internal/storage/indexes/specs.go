@@ -37,8 +37,9 @@ var Executions = []Spec{
 // Limits lists the indexes of the collection that holds the limits of a queue.
 var Limits = []Spec{{Name: "due_at_partial", Keys: Ascending("due_at"), PartialField: "due_at"}}
 
-// The indexes of the runs that wait for a slot. OldestTickets has one entry per run, so it can sort, also across shards.
-// OtherTickets has the further entries of a run whose branches wait with different limits, keys or priorities.
+// The indexes of the runs that wait for a slot of a limit. OldestTickets covers each run's oldest group of waiting tickets. It has
+// one entry per run, so it can provide a sort order, even across shards. OtherTickets is a multikey index for the remaining groups,
+// which a run has if its branches wait with different limits, keys or priorities.
 var (
 	OldestTickets = ticketIndex("tickets", "tickets")
 	OtherTickets  = ticketIndex("tickets_others", "tickets.others")
@@ -46,17 +47,20 @@ var (
 	Tickets = []Spec{OldestTickets, OtherTickets}
 )
 
-// The indexes for listing the runs of a queue. Without them, lists are in ID order, and a retry that waits for a slot is not counted.
+// The indexes for listing the runs of a queue. Without them, lists are in ID order instead of by start time, and the count of
+// failing runs omits a run whose retry is waiting for a slot.
 var (
-	// RunsByStart serves every filter by workflow and status, because the server merges the ranges of an $in.
+	// RunsByStart serves every filter by workflow and status. A query lists the wanted values of the leading fields with $in, and the
+	// server merges those index ranges in the order of run.started_at.
 	RunsByStart = Spec{Name: "run_started", Keys: Ascending("definition_id", "status", "run.kind", "run.started_at", "_id")}
 	RunsByLabel = Spec{Name: "run_labels", Keys: Ascending("labels", "run.started_at", "_id"), PartialField: "labels"}
 	FailingRuns = Spec{Name: "run_failing", Keys: Ascending("run.failing.stuck_at", "_id"), PartialField: "run.failing.stuck_at"}
 	RunLists    = []Spec{RunsByStart, RunsByLabel, FailingRuns}
 )
 
-// RunsByParent finds the unfinished children of a run. It omits the runs without a parent, whose parent_id is null.
-// Without it, the end of a run with attached children also examines all finished children of that run ID.
+// RunsByParent finds the unfinished children of a run. It omits the runs without a parent, whose parent_id is null. Without this
+// index, a run that cancels its attached children as it ends would also have to examine every finished child that has its ID as
+// parent_id.
 var RunsByParent = Spec{Name: "run_children", Keys: Ascending("parent_id", "finished_at"), PartialField: "parent_id", OnlyStrings: true}
 
 // Runs lists the indexes that the runs of a queue have in addition to Executions.

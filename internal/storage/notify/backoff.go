@@ -11,9 +11,10 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
-// Behind a router, all notifications load one shard. So a busy sender announces a quiet period, in which it sends
-// nothing, and listeners wake their subscribers by a timer instead of reading the collection. Listeners of earlier
-// releases ignore the announcement, and get the next notification at most maxQuietPeriod late.
+// In a sharded cluster, the notification collection is on one shard, so all notifications load that shard. A busy sender therefore
+// announces a quiet period, in which it sends nothing. During that period, listeners wake their subscribers by a timer instead of
+// reading the collection. Listeners of earlier releases ignore the announcement, and get the next notification at most
+// maxQuietPeriod late.
 
 const (
 	quietWakeInterval  = 50 * time.Millisecond // how often a listener wakes its subscribers in a quiet period
@@ -25,12 +26,13 @@ const (
 // sendPacer decides when a Notifier may send. Only sendLoop uses it.
 type sendPacer struct {
 	nextSendAt time.Time
-	busySends  int           // consecutive sends that were needed about as soon as they were allowed
+	busySends  int           // consecutive sends that followed nextSendAt within quietWakeInterval
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
-// beginSend returns the quiet period to announce in the notification that is sent at now. calls is the number of Notify
-// calls that the notification combines. beginSend calls mayBackOff only under sustained load.
+// beginSend returns the quiet period to announce in the notification that is sent at now, or 0. calls is the number of Notify calls
+// that the notification combines. Under sustained load, the period doubles with each send if mayBackOff returns true. The period
+// returns to 0 once calls become rare, so that a lightly loaded store is notified without delay.
 func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
 	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
 		p.busySends, p.quiet = 0, 0
@@ -41,7 +43,8 @@ func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) 
 	return p.quiet
 }
 
-// endSend records that a send ended at now. After a failure, no listener knows of the quiet period.
+// endSend records that a send ended at now. A failed send cancels the quiet period, because no listener has received the
+// announcement, and so none would wake its subscribers during the silence.
 func (p *sendPacer) endSend(now time.Time, err error) {
 	if err != nil {
 		p.busySends, p.quiet = 0, 0

@@ -1,8 +1,11 @@
-// Package notify lets one process wake another. Inserting a document into a small capped collection wakes the
-// tailable cursors on it within a millisecond, on any topology.
+// Package notify lets one process wake another. Inserting a document into a small capped collection wakes the tailable cursors on
+// it within a millisecond, on any topology.
 //
-// Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If
-// the collection is unavailable, notifications are dropped.
+//	leave := notifier.Listen(ctx, grace, func(due float64) { wakeAt(due) }) // in one process
+//	notifier.Notify(due)                                                    // in another
+//
+// Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If the collection is
+// unavailable, notifications are dropped.
 package notify
 
 import (
@@ -53,7 +56,7 @@ type Notifier struct {
 	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
 	sendPausedUntil          time.Time
 	pacer                    sendPacer
-	routing                  sharding.Routing // nil until sustained load makes it matter
+	routing                  sharding.Routing // nil until isSharded has asked the server, which it does only under sustained load
 	sentCount                int
 
 	subscribers     map[*subscriber]bool
@@ -84,9 +87,9 @@ func (n *Notifier) CreateCollection(ctx context.Context) error {
 
 // ensureCollectionNotEmpty inserts a document, because a tailable cursor on an empty collection closes at once.
 func (n *Notifier) ensureCollectionNotEmpty(ctx context.Context) error {
-	// As a retryable write, the insert also updates its session's entry in config.transactions. The driver
-	// may reuse that session for a transaction, which writes the same entry. Wait for a majority, or else the
-	// transaction's snapshot could be older than the insert, which causes a write conflict.
+	// Wait for a majority, to spare a later transaction a write conflict. As a retryable write, the insert also updates its session's
+	// entry in config.transactions. The driver may reuse that session for a transaction, which writes the same entry. If the insert
+	// were not yet majority-committed, the transaction's snapshot could be older than the insert, and the two writes would conflict.
 	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
 	return err
 }
@@ -152,8 +155,9 @@ func (n *Notifier) shouldSendLoopContinue() bool {
 	return false
 }
 
-// isCollectionUncapped reports whether the notification collection has outgrown its size cap. Copying a
-// database document by document loses the cap. To save commands, most calls return false without checking.
+// isCollectionUncapped reports whether the notification collection holds more documents than its cap allows. That happens if the
+// database was copied document by document, which loses the cap, and further notifications would then grow the collection forever.
+// To save commands, most calls return false without checking.
 func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	if n.sentCount++; n.sentCount%sendsPerCollectionSizeCheck != 1 {
 		return false

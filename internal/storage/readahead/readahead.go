@@ -4,12 +4,15 @@
 // until it rewrites the index page, at the latest at its next checkpoint, which is usually a minute away. A fast
 // claimer therefore spends most of each query on the executions that it has already finished.
 //
-// A query cannot resume among equal keys. So if many executions are due at the same time, as timers often are, a Reader
-// reads their IDs ahead and fetches its pages by ID. It still queries for earlier due times before each page, so the
-// claim order is unchanged.
+// A lower bound on due_at (package scanbound) cannot skip the deleted keys if many executions have the same due_at, as timers often
+// do. For such ties, a [Reader] reads the IDs ahead once, and then fetches each page by ID. It still queries for earlier due times
+// before each page, so the claim order is unchanged.
 //
-// That query would also step over the deleted keys, because a scan ends only at a live key. The Reader therefore leaves
-// the first of the tied executions, the stopper, until the others have run out.
+//	docs, err := reader.Read(ctx, find, now, definitions, document.DueRange{Limit: 100})
+//
+// The query for earlier due times would also step over the deleted keys, because an index scan ends only at a live key. The Reader
+// therefore leaves the first of the tied executions unclaimed until the others have run out. That execution is called the stopper,
+// because its key ends the scan.
 package readahead
 
 import (
@@ -27,10 +30,11 @@ const (
 	// MinTies is how many executions with one due time a Reader must read within MaxAgeSeconds before it reads ahead.
 	// For fewer, the deleted keys cost less than the additional queries.
 	MinTies = 2000
-	// MaxAgeSeconds limits the age of the IDs that were read ahead. An execution that is missing from them, such as one
-	// whose lease has expired since, waits at most that much longer.
+	// MaxAgeSeconds limits how long the IDs that were read ahead are used. An execution that becomes claimable after that read, for
+	// example because its lease expires, is delayed by at most this time.
 	MaxAgeSeconds = 5.0
-	// MaxStopperSeconds limits the wait of the stopper, in case new executions keep arriving with the same due time.
+	// MaxStopperSeconds limits how long the first tied execution (the stopper) is left unclaimed. Without the limit, it would starve
+	// if new executions kept arriving with the same due time.
 	MaxStopperSeconds = 300.0
 
 	maxIDs     = 10_000
@@ -57,9 +61,9 @@ type ties struct {
 	ids            []bson.RawValue // the executions to read next, in index order
 }
 
-// Read returns the result of document.DueQuery, except that it may choose others among executions with equal due times.
-// A page that is not full is always the result of that query itself, so it proves that nothing else in the range is due.
-// It does not read ahead for a claimer that has left the head of the queue to avoid other claimers.
+// Read returns the result of document.DueQuery, except that it may choose differently among executions with equal due times. A page
+// that is not full always comes from DueQuery itself, so it proves that nothing else in the range is due. Read does not read ahead
+// unless page.IsHead is true, which it is not if the claimer skips executions to avoid competing with other claimers.
 func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions []string, page document.DueRange) ([]bson.Raw, error) {
 	if !page.IsHead() || !r.mu.TryLock() { // a concurrent claim must not wait for this one's queries
 		return find(ctx, document.DueQuery(now, definitions, page))
@@ -81,7 +85,8 @@ func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions [
 	return docs, err
 }
 
-// expire drops old IDs. It also stops reading ahead if the claimer is slow, or the stopper has waited long enough.
+// expire drops the IDs that were read more than MaxAgeSeconds ago. It stops reading ahead altogether if the claimer has read fewer
+// than MinTies executions in that time, or if the first tied execution has been left unclaimed for MaxStopperSeconds.
 func (t *ties) expire(now float64) {
 	isOld := math.Abs(now-t.since) > MaxAgeSeconds
 	switch {
@@ -92,7 +97,8 @@ func (t *ties) expire(now float64) {
 	}
 }
 
-// numIDsToReadAhead grows with the claimer's speed, so that few IDs expire unused.
+// numIDsToReadAhead returns how many IDs to read ahead, or 0. The number is at most twice the number of executions that the claimer
+// has read recently, so that a slow claimer does not read IDs that expire unused.
 func (t *ties) numIDsToReadAhead() int {
 	if t.count < MinTies {
 		return 0
@@ -113,7 +119,7 @@ func (t *ties) readPage(ctx context.Context, find Find, queries document.TiedQue
 			return nil, err
 		}
 		*t = ties{dueAt: t.dueAt, firstReadAt: t.firstReadAt, since: queries.Now}
-		for _, doc := range found[1:] { // the first is the stopper
+		for _, doc := range found[1:] { // leave the first execution unclaimed, as the stopper; see the package comment
 			t.ids = append(t.ids, doc.Lookup("_id"))
 		}
 	}

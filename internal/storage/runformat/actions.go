@@ -2,7 +2,7 @@ package runformat
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// StepRole says who undoes a step. It is empty if an earlier release has stored the step.
+// StepRole says whether and by whom a step is undone. It is empty if an earlier release stored the step.
 type StepRole string
 
 // The roles of steps.
@@ -24,16 +24,16 @@ const (
 
 // Undoing is the decision to undo actions, and then to finish the run with the given outcome.
 type Undoing struct {
-	ValidIn   bson.ObjectID `json:"valid_in"` // as in FirstOptions
-	Steps     []string      `json:"steps"`    // in the order of their records
+	ValidIn   bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
+	Steps     []string      `json:"steps"`    // the actions to undo, oldest first
 	Status    string        `json:"status"`
 	Error     string        `json:"error,omitempty"`
 	Result    Payload       `json:"result,omitzero"`
 	SawCancel bool          `json:"saw_cancel,omitempty"`
 }
 
-// IsUndoing reports whether the run has decided to undo actions. Its function is then never called again. Check the status too, because
-// the Terminate of an earlier release leaves the decision in the finished run.
+// IsUndoing reports whether the run has decided to undo actions. Its workflow function is then never called again. Callers must
+// also check that the run is unfinished, because the Terminate of an earlier release leaves Undoing set.
 func (s *GenerationState) IsUndoing() bool {
 	return len(s.Undoing.Steps) > 0 && s.Undoing.ValidIn == s.Generation
 }

@@ -28,12 +28,12 @@ const (
 	PreviousRunKind CallKind = "previous run" // a schedule's wait for the run that it started last; it never has a checkpoint
 )
 
-// These are complete names, because a run has at most one call with each.
+// These calls have no kind and no argument in their names, because a run has at most one of each.
 const (
 	VersionCall  = "version"
-	BlockedCall  = "blocked"  // stands for a bug; it is also the ActivePath of the blocked run
-	StartCall    = "start"    // stands for StartOptions.At; it is also the ActivePath of the delayed run
-	DeadlineCall = "deadline" // stands for StartOptions.Timeout
+	BlockedCall  = "blocked"  // the pseudo-call of a run that a bug blocks; also that run's ActivePath
+	StartCall    = "start"    // the wait for StartOptions.At; also the delayed run's ActivePath
+	DeadlineCall = "deadline" // the wait for the end of StartOptions.Timeout
 )
 
 // Call returns the name of a call of this kind. name is the name or run ID that the workflow has passed.
@@ -98,8 +98,9 @@ func SelectSourceCall(selectCall, signal string) string {
 	return selectCall + selectSourceInfix + signal
 }
 
-// ParseSelectSource reverses SelectSourceCall, and returns empty strings for any other name. Both parts may contain the
-// separator, so it needs the names of the run's pending calls.
+// ParseSelectSource reverses SelectSourceCall, and returns empty strings for any other name. Both the Select's name and the
+// signal's name may contain the separator ": signal ". So the function splits name where the first part is in isPending, the set of
+// the run's pending calls.
 func ParseSelectSource(name string, isPending map[string]bool) (selectCall, signal string) {
 	if ParseCall(name).Kind != SelectKind {
 		return "", ""
@@ -118,8 +119,9 @@ var (
 	resumedChildPattern = regexp.MustCompile(`(^|, )retry-child \d+ `)
 )
 
-// WithoutCounters removes the numbers of resumes, and that of a first wait, from a list of calls such as an ActivePath. The list
-// cannot be split for ParseCall, because a name may contain a comma.
+// WithoutCounters simplifies a comma-separated list of calls, such as an ActivePath. For example, "retry 2 charge" becomes "step
+// charge", and "signal paid#1" becomes "signal paid". It uses regular expressions instead of ParseCall, because a name may contain
+// a comma, so the list cannot be split.
 func WithoutCounters(calls string) string {
 	calls = resumedChildPattern.ReplaceAllString(resumedStepPattern.ReplaceAllString(calls, "${1}step "), "${1}child ")
 	return strings.TrimSpace(firstSignalPattern.ReplaceAllString(calls, "$1"))

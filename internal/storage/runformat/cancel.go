@@ -9,14 +9,15 @@ import (
 
 // Cancellation holds the time and the reason of a run's first cancellation.
 type Cancellation struct {
-	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	At      time.Time     `json:"at"`
 	Reason  string        `json:"reason,omitempty"`
 	// FirstLaterSignal is the number of the first signal that follows the cancellation. It is 0 if an earlier release cancelled the run.
 	FirstLaterSignal int64 `json:"first_later_signal,omitempty"`
 }
 
-// CurrentCancellation returns the zero value if the run is not cancelled, or if an earlier release has cancelled or continued it.
+// CurrentCancellation returns the time and reason of the run's cancellation. It returns the zero value if the run is not cancelled.
+// It also does so if an earlier release cancelled or continued the run, because such a release does not record them.
 func (s *State) CurrentCancellation() Cancellation {
 	if !s.Cancel || s.Cancelled.ValidIn != s.Generation {
 		return Cancellation{}
@@ -24,15 +25,17 @@ func (s *State) CurrentCancellation() Cancellation {
 	return s.Cancelled
 }
 
-// CancelReceipt names the call that has returned a run's latest cancellation. It only informs operators.
+// CancelReceipt names the call that returned ErrCancelled for a run's latest cancellation. It only serves ExplainCancellation and
+// other information for operators.
 type CancelReceipt struct {
-	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Call    string        `json:"call"`
 	Ended   bool          `json:"ended,omitempty"` // ContinueAsNew has since ended the cancellation
 }
 
-// ExplainCancellation says why a run is unfinished although a call has returned ErrCancelled. It returns "" for any other run, and
-// for one that is undoing its actions, which an operator should not be advised to terminate.
+// ExplainCancellation returns a text for operators that says why a run is unfinished although one of its calls has returned
+// ErrCancelled. It returns "" for any other run. It also returns "" while the run is undoing its actions, because an operator who
+// was advised to terminate the run would leave those actions in effect.
 func (s *State) ExplainCancellation(status string) string {
 	receipt := s.CancelReceipt
 	switch {

@@ -17,12 +17,12 @@ const (
 	CronFormat = 1
 )
 
-// HasCronName reports whether a run with this ID and workflow is named like that of a schedule of cron.Register.
+// HasCronName reports whether a run's ID and workflow have the form that cron.Register uses for the run that holds a schedule.
 func HasCronName(id, workflow string) bool {
 	return strings.HasPrefix(workflow, CronPrefix) && strings.HasPrefix(id, workflow+"/")
 }
 
-// IsCron reports whether a run is that of a schedule of cron.Register.
+// IsCron reports whether a run holds a schedule of cron.Register.
 func IsCron(id, workflow string, input Payload) (ok bool) {
 	if HasCronName(id, workflow) {
 		_, ok = ParseCronState([]byte(input.JSON))
@@ -37,15 +37,15 @@ type CronSpec struct {
 	SkipOverlap bool   `json:"skip_overlap,omitempty"`
 }
 
-// CronEdit is a call of Set, or of Delete.
+// CronEdit is the payload of the signal by which Set or Delete of package cron changes a schedule.
 type CronEdit struct {
 	CronSpec
 	Delete bool `json:"delete,omitempty"`
 }
 
-// CronState is the input of each generation.
+// CronState is the input of each generation of a schedule's run.
 type CronState struct {
-	Format int `json:"cron_format"` // tells the run from that of a workflow with a similar name
+	Format int `json:"cron_format"` // distinguishes the run from an ordinary workflow with a similar name
 	CronSpec
 	After   time.Time `json:"after,omitzero"`    // the times up to this one are handled; zero before the first edit
 	Next    time.Time `json:"next,omitzero"`     // stored, so that engines with different time zone data agree on it
@@ -83,7 +83,7 @@ func (s *State) CurrentCron(status string) CronState {
 		state = CronState{}
 	}
 	for _, signal := range s.Signals {
-		isCancelled = isCancelled && (!signal.Starts || !signal.AfterCancel) // such a signal makes the run start over
+		isCancelled = isCancelled && (!signal.Starts || !signal.AfterCancel) // a later SignalWithStart restarts a cancelled run
 		if spec, ok := ParseCronEdit(signal); ok && !isCancelled && spec != state.CronSpec {
 			state.CronSpec, state.Next = spec, time.Time{}
 		}

@@ -9,6 +9,7 @@ const (
 	CancelPattern = `,"cancel":true[,}]`
 	// ParentQueuePattern captures ParentLink.Queue. It does not match if the parent is in the default queue, whose name is empty.
 	ParentQueuePattern = `"parent":\{"queue":"([^"]*)","generation"`
-	// UnreachedPaymentsPattern matches if State.UnreachedPayments has an entry. The state of a Map with that name begins with a number.
+	// UnreachedPaymentsPattern matches if State.UnreachedPayments has an entry. It requires the entry's value to be a string, so that
+	// it does not match the MapState of a Map that a user has named "unreached_payments".
 	UnreachedPaymentsPattern = `,"unreached_payments":\{"[^"\\]*(?:\\.[^"\\]*)*":"`
 )

@@ -6,8 +6,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// EndedPeriod is a generation that a run has left, and whose checkpoints it keeps for operators. It must hold no text of the user, because
-// the server finds the end of State.EndedPeriods by searching for a closing bracket.
+// EndedPeriod describes a former generation of a run, whose checkpoints are kept for operators. It must hold no text that a user
+// supplies. Queries take the first "]" as the end of State.EndedPeriods in the snapshot's text, so a bracket in such a text would
+// cut the list short.
 type EndedPeriod struct {
 	Number      int           `json:"number"`
 	Generation  bson.ObjectID `json:"gen"`
@@ -16,7 +17,7 @@ type EndedPeriod struct {
 	EndedAt     time.Time     `json:"ended_at"`
 	EndedBy     string        `json:"ended_by"`
 	Status      string        `json:"status,omitempty"`     // empty unless the run had finished
-	Checkpoints int           `json:"checkpoints"`          // their number, which reveals whether an earlier release has deleted any
+	Checkpoints int           `json:"checkpoints"`          // the number of checkpoints, to detect that an earlier release deleted some
 	LacksKeys   bool          `json:"lacks_keys,omitempty"` // see State.LacksKeys
 }
 
@@ -33,7 +34,8 @@ const (
 	EndedByRewind   = "Rewind"
 )
 
-// PeriodNumber returns the number of the run's current period. It leaves a gap if an earlier release has ended a period without a record.
+// PeriodNumber returns the number of the run's current period (generation), counted from 1. An earlier release ends a period
+// without adding it to EndedPeriods. The result then skips a number, so that operators can see that a period is missing.
 func (s *State) PeriodNumber() int {
 	number := int(s.Restarts) + 1
 	if len(s.EndedPeriods) == 0 {

@@ -12,7 +12,8 @@ func IsFinished(status string) bool { return slices.Contains(FinishedStatuses, s
 // IsSuspended reports whether a run with this status waits for a timer, a signal, a child or a slot.
 func IsSuspended(status string) bool { return status == Waiting || status == Retrying }
 
-// IsDelayed reports whether a run waits for its StartAt, and no earlier release has woken it.
+// IsDelayed reports whether a run is still waiting for its StartAt. It checks the status and the active path instead of StartAt,
+// because an earlier release may have woken the run before that time.
 func IsDelayed(status, activePath string) bool { return status == Waiting && activePath == StartCall }
 
 // OwnTicket returns the ticket of the run itself, as opposed to those of its steps. ok is false if there is none.
@@ -23,13 +24,15 @@ func (s *State) OwnTicket() (_ IssuedTicket, ok bool) {
 	return IssuedTicket{}, false
 }
 
-// IsQueued reports whether the run waits for a slot of its own, and no earlier release has executed it meanwhile.
+// IsQueued reports whether the run as a whole is waiting for a slot. A waiting ticket is not enough to show that, because an
+// earlier release ignores tickets and may have executed the run meanwhile.
 func (s *State) IsQueued(status, activePath string) bool {
 	own, ok := s.OwnTicket()
 	return ok && own.IsWaiting() && status == Waiting && activePath == own.CallName()
 }
 
-// IsQueuedInDoubt reports whether the run is queued although an attempt may lack a stored outcome.
+// IsQueuedInDoubt reports whether the run as a whole is waiting for a slot, although one of its steps may have begun without a
+// stored outcome.
 func (s *State) IsQueuedInDoubt() bool {
 	own, _ := s.OwnTicket()
 	return own.MayHaveBegun && own.IsWaiting()
@@ -43,7 +46,8 @@ func (s *State) WasNeverAdmitted(status, activePath string) bool {
 // WasResumed reports whether Resume has reopened the run in this generation.
 func (s *GenerationState) WasResumed() bool { return len(s.Resumes) > 0 || len(s.ResumedChildren) > 0 }
 
-// CurrentChildWaits returns 0 if an earlier release has since continued or rewound the run.
+// CurrentChildWaits returns the count in ChildWaits. It returns 0 if the count belongs to a former generation, as it does after an
+// earlier release has continued or rewound the run.
 func (s *GenerationState) CurrentChildWaits() int {
 	if s.ChildWaits.ValidIn != s.Generation {
 		return 0
@@ -51,7 +55,8 @@ func (s *GenerationState) CurrentChildWaits() int {
 	return s.ChildWaits.Count
 }
 
-// RetriedCall returns the state of the call that a Failing names. The run is retrying that call if the result has Attempts.
+// RetriedCall returns the state of the call with the given name, as found in Failing.Call. The run is retrying that call if the
+// result's Attempts is above 0.
 func (s *GenerationState) RetriedCall(name string) CallState {
 	if name == BlockedCall {
 		return s.Blocked

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Request is a signal from flow.Engine.Ask, and later its answer: a reply, or the cause for which it has none.
+// Request records a signal from flow.Engine.Ask. Once the request is answered, it also holds the reply, or the reason why there is none.
 type Request struct {
 	Key        string         `json:"key"`
 	Name       string         `json:"name"`

@@ -8,21 +8,24 @@ import (
 
 // Rewind records the call of flow.Engine.Rewind that has begun a generation.
 type Rewind struct {
-	ValidIn bson.ObjectID   `json:"valid_in"` // as in FirstOptions
-	At      time.Time       `json:"at"`
-	From    string          `json:"from"`
-	Except  []string        `json:"except,omitempty"` // sorted
-	Earlier []bson.ObjectID `json:"earlier"`          // the generations that rewinds have replaced, oldest first; kept children name them
+	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
+	At      time.Time     `json:"at"`
+	From    string        `json:"from"`
+	Except  []string      `json:"except,omitempty"` // sorted
+	// Earlier lists the generations that rewinds have replaced, oldest first. A child that a rewind has kept still names one of them
+	// in its ParentLink.
+	Earlier []bson.ObjectID `json:"earlier"`
 	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
 }
 
-// LacksKeys reports whether the rewind of an earlier release has begun the run's generation. Its copies of checkpoints look like new ones.
+// LacksKeys reports whether the run's generation began with a rewind by an earlier release. Such a release copies checkpoints
+// without their idempotency keys. A key that is computed from the current generation would then not be the key that the step used.
 func (s *State) LacksKeys() bool {
 	rewind := s.CurrentRewind()
 	return rewind.KeysIn != rewind.ValidIn
 }
 
-// CurrentRewind returns the zero value unless a rewind has begun the run's generation.
+// CurrentRewind returns the rewind that began the run's current generation, or the zero value if the generation began in another way.
 func (s *State) CurrentRewind() Rewind {
 	if s.Rewound.ValidIn != s.Generation {
 		return Rewind{}
@@ -30,9 +33,10 @@ func (s *State) CurrentRewind() Rewind {
 	return s.Rewound
 }
 
-// Exceptions lists the calls that rewinds have kept out of order. A later rewind may keep them again without naming them.
+// Exceptions lists the calls whose checkpoints a rewind has kept on request (Rewind.Except), although they follow the call from
+// which the run repeats. A later rewind may keep those calls again without naming them.
 type Exceptions struct {
-	ValidIn   bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	ValidIn   bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	All       []string      `json:"all"`
 	Unreached []string      `json:"unreached,omitempty"` // those that no replay has reached since the latest rewind
 }

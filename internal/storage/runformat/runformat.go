@@ -1,5 +1,14 @@
-// Package runformat defines the stored form of a workflow run, for package flow and for the tools that read runs.
-// docs/storage-format.md#the-run describes the fields. Their order here is their order in the stored JSON.
+// Package runformat defines the stored form of a workflow run, for package flow and for the tools that read runs. [State] is the
+// run's JSON snapshot. [Parse] decodes the part that tools need, even from a damaged snapshot:
+//
+//	signals := runformat.Parse(data).AwaitedSignals()
+//
+// docs/storage-format.md#the-run describes the fields. Their order here is their order in the stored JSON, on which the patterns in
+// patterns.go depend. The comments use these terms, and name functions of package flow:
+//   - A call is a step, a sleep or another wait of the workflow function. A checkpoint stores the outcome of one call.
+//   - An activation is one execution of the workflow function by an engine, until the run is suspended or finished.
+//   - A generation is a part of a run's life with its own checkpoints. A start, Rerun, Rewind or ContinueAsNew begins a new one.
+//   - An earlier release is an older version of this library that works on the same runs, as during an upgrade.
 package runformat
 
 import (
@@ -29,7 +38,7 @@ var FinishedStatuses = []string{Done, Cancelled, Failed}
 // scan for orphaned checkpoints.
 const CheckpointScanID = "checkpoint_scan"
 
-// QueuePrefix returns the part of the collection names of a queue that follows Config.Prefix.
+// QueuePrefix returns the text that follows Config.Prefix in the names of a queue's collections.
 func QueuePrefix(queue string) string {
 	if queue == "" {
 		return "flow_"
@@ -37,44 +46,51 @@ func QueuePrefix(queue string) string {
 	return "flow_" + queue + "_"
 }
 
-// State holds the fields of a snapshot that follow mongostore.Header. Comments here name functions of package flow.
+// State holds the fields of a run's snapshot that follow mongostore.Header. Unexported names in its comments are functions of package flow.
 //
-// An undecodable signal moves to DroppedSignals if it is a request, or if a new signal needs its space.
+// A signal whose payload did not decode moves from Signals to DroppedSignals if it is a request, or if a new signal needs its
+// space.
 //
-// A suspended run that is not blocked is normally clean without CleanVersion; isClean has the exceptions.
+// A run is clean if every attempt that has begun has a stored outcome. Only then may a cancellation skip the run's next step. A run
+// is clean while CleanVersion equals its version. A suspended run that is not blocked is normally clean too; see isClean.
 type State struct {
 	GenerationState
-	StartedAt        time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
-	Result           Payload           `json:"result,omitzero"`
-	Signals          []Signal          `json:"signals,omitempty"`         // unread, oldest first
-	DroppedSignals   []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones; see dropSignal
-	LastSignal       int64             `json:"last_signal,omitempty"`
-	Cancel           bool              `json:"cancel,omitempty"`
-	Wakeups          int64             `json:"wakeups,omitempty"`        // counts the calls of forceWake
-	RetryRequests    int64             `json:"retry_requests,omitempty"` // counts Resume calls, for an activation in progress
-	Stream           Stream            `json:"stream,omitzero"`
-	Labels           map[string]string `json:"labels,omitempty"`
-	Carried          map[string]string `json:"carried,omitempty"`
-	Parent           ParentLink        `json:"parent,omitzero"`
-	CleanVersion     int64             `json:"clean_version,omitempty"`    // see isClean
-	BusyPeriods      []Period          `json:"busy_periods,omitempty"`     // of a schedule; see storeBusyPeriod
-	ChosenTime       time.Time         `json:"chosen_time,omitzero"`       // of a schedule; see storeChosenTime
-	Ticket           Ticket            `json:"ticket,omitzero"`            // from StartOptions
-	Tickets          []IssuedTicket    `json:"tickets,omitzero"`           // not nil once the run has had a ticket
-	TicketsRespected Delivery          `json:"tickets_respected,omitzero"` // see recordNoWaitingStepBegan
-	AncestorLimits   []string          `json:"ancestor_limits,omitempty"`  // see heldLimits
-	Restarts         int64             `json:"restarts,omitempty"`         // counts reruns and ContinueAsNew
-	StartAt          time.Time         `json:"start_at,omitzero"`          // the end of the run's delay
-	Timeout          time.Duration     `json:"timeout,omitempty"`          // from StartOptions
-	Deadline         time.Time         `json:"deadline,omitzero"`          // zero until the run may begin
-	TimedOut         bool              `json:"timed_out,omitempty"`        // a deadline has set Cancel
-	HasOldTickets    bool              `json:"has_old_tickets,omitempty"`  // Tickets belong to the run that this one has replaced
-	FirstOptions     FirstOptions      `json:"first_options,omitzero"`     // see firstArguments
-	FirstInput       Payload           `json:"first_input,omitzero"`       // zero until ContinueAsNew; valid only if FirstOptions is
-	CancelReceipt    CancelReceipt     `json:"cancel_receipt,omitzero"`
+	StartedAt      time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
+	Result         Payload           `json:"result,omitzero"`
+	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first
+	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones; see dropSignal
+	LastSignal     int64             `json:"last_signal,omitempty"`
+	Cancel         bool              `json:"cancel,omitempty"`
+	Wakeups        int64             `json:"wakeups,omitempty"`        // raised to keep an activation from suspending the run
+	RetryRequests  int64             `json:"retry_requests,omitempty"` // raised by Resume to end an activation's backoffs
+	Stream         Stream            `json:"stream,omitzero"`
+	Labels         map[string]string `json:"labels,omitempty"`
+	Carried        map[string]string `json:"carried,omitempty"`
+	Parent         ParentLink        `json:"parent,omitzero"`
+	CleanVersion   int64             `json:"clean_version,omitempty"` // the latest version at which the run was marked clean
+	BusyPeriods    []Period          `json:"busy_periods,omitempty"`  // when engines were too busy to start a schedule's runs
+	ChosenTime     time.Time         `json:"chosen_time,omitzero"`    // the scheduled time of a schedule's newest run
+	Ticket         Ticket            `json:"ticket,omitzero"`         // from StartOptions
+	Tickets        []IssuedTicket    `json:"tickets,omitzero"`        // not nil once the run has had a ticket
+	// Up to the delivery in TicketsRespected, no step has begun while its ticket was waiting; see recordNoWaitingStepBegan.
+	TicketsRespected Delivery      `json:"tickets_respected,omitzero"`
+	AncestorLimits   []string      `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
+	Restarts         int64         `json:"restarts,omitempty"`        // counts reruns and ContinueAsNew
+	StartAt          time.Time     `json:"start_at,omitzero"`         // the end of the run's delay
+	Timeout          time.Duration `json:"timeout,omitempty"`         // from StartOptions
+	Deadline         time.Time     `json:"deadline,omitzero"`         // zero until the run may begin
+	TimedOut         bool          `json:"timed_out,omitempty"`       // a deadline has set Cancel
+	HasOldTickets    bool          `json:"has_old_tickets,omitempty"` // Tickets still belongs to the run that Rerun replaced
+	FirstOptions     FirstOptions  `json:"first_options,omitzero"`    // the options with which the run began
+	FirstInput       Payload       `json:"first_input,omitzero"`      // zero until ContinueAsNew; valid only if FirstOptions is
+	CancelReceipt    CancelReceipt `json:"cancel_receipt,omitzero"`
 
-	UnreachedPayments map[string]bson.ObjectID `json:"unreached_payments,omitempty"` // by step name, the generation that missed it
-	ExtraCallIn       bson.ObjectID            `json:"extra_call_in,omitzero"`       // a generation; see blockGuessedPayment
+	// UnreachedPayments holds the begun steps with PaymentRole that the workflow function stopped reaching after a deploy. It maps
+	// each step's name to the generation in which that happened.
+	UnreachedPayments map[string]bson.ObjectID `json:"unreached_payments,omitempty"`
+	// ExtraCallIn is the generation in which the cancelled run made extra calls to reach its checkpoints after a deploy; see
+	// blockGuessedPayment.
+	ExtraCallIn bson.ObjectID `json:"extra_call_in,omitzero"`
 
 	Cancelled      Cancellation `json:"cancelled,omitzero"`        // read it with CurrentCancellation
 	Published      *Payload     `json:"published,omitempty"`       // from SetState
@@ -90,7 +106,8 @@ type State struct {
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.
 type FirstOptions struct {
-	// ValidIn is a generation. If the run has another, an earlier release has continued or replaced it, and has left this value behind.
+	// ValidIn is the generation in which this value applies. An earlier release that continues or replaces the run begins a new
+	// generation, but leaves this value unchanged. Without ValidIn, the outdated value would be applied to the new generation.
 	ValidIn bson.ObjectID     `json:"valid_in"`
 	Labels  map[string]string `json:"labels,omitempty"`
 	Timeout time.Duration     `json:"timeout,omitempty"`
@@ -98,8 +115,8 @@ type FirstOptions struct {
 
 // GenerationState is the part of a run that ContinueAsNew replaces.
 //
-// Terminate does not set FailedIn, and Resume does not clear it. Failure applies only while the run is FAILED. A stopped schedule keeps its
-// sleeps in Calls.
+// Some fields can be set although they do not apply. FailedIn remains after Resume, and Failure applies only while the run is
+// FAILED. A stopped schedule keeps its sleeps in Calls. Conversely, Terminate makes a run FAILED without setting FailedIn.
 type GenerationState struct {
 	Generation        bson.ObjectID        `json:"generation"`
 	Input             Payload              `json:"input"`
@@ -112,31 +129,35 @@ type GenerationState struct {
 	ResumedChildren   map[string]int       `json:"resumed_children,omitempty"`   // by run ID
 	ChildQueues       []string             `json:"child_queues,omitempty"`       // the queues in which the run may have attached children
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
-	ChildrenAbandoned bool                 `json:"children_abandoned,omitempty"` // its failure has cancelled some, so it cannot be resumed
-	Maps              map[string]MapState  `json:"maps,omitempty"`               // by the name of the call
-	ChangedAt         time.Time            `json:"changed_at,omitzero"`          // of a schedule; see recordDeployTime
-	ChangedNext       time.Time            `json:"changed_next,omitzero"`        // its first time from ChangedAt on
-	SignalsBefore     int64                `json:"signals_before,omitempty"`     // see recordLastSignalAtRestart
-	UnreadBefore      int64                `json:"unread_before,omitempty"`      // see signalsThatWouldLoop
-	Failing           Failing              `json:"failing,omitzero"`
-	FailedAttempts    []Attempt            `json:"failed_attempts,omitempty"` // the latest, oldest first
-	Undoing           Undoing              `json:"undoing,omitzero"`
-	FailedIn          bson.ObjectID        `json:"failed_in,omitzero"`   // a generation whose function has failed
-	ChildWaits        ChildWaits           `json:"child_waits,omitzero"` // read it with CurrentChildWaits
+	// ChildrenAbandoned means that the run's failure has cancelled attached children, so the run cannot be resumed.
+	ChildrenAbandoned bool                `json:"children_abandoned,omitempty"`
+	Maps              map[string]MapState `json:"maps,omitempty"`        // by the name of the call
+	ChangedAt         time.Time           `json:"changed_at,omitzero"`   // when a deploy changed a schedule's times
+	ChangedNext       time.Time           `json:"changed_next,omitzero"` // the first scheduled time from ChangedAt on
+	// SignalsBefore is the number of the last signal from SignalWithStart that the run already had when it began. UnreadBefore keeps
+	// that number across ContinueAsNew while the run has read none of those signals. Both keep a run that never reads such a signal
+	// from starting over forever; see signalsThatWouldLoop.
+	SignalsBefore  int64         `json:"signals_before,omitempty"`
+	UnreadBefore   int64         `json:"unread_before,omitempty"`
+	Failing        Failing       `json:"failing,omitzero"`
+	FailedAttempts []Attempt     `json:"failed_attempts,omitempty"` // the latest, oldest first
+	Undoing        Undoing       `json:"undoing,omitzero"`
+	FailedIn       bson.ObjectID `json:"failed_in,omitzero"`   // the generation in which the workflow function failed
+	ChildWaits     ChildWaits    `json:"child_waits,omitzero"` // read it with CurrentChildWaits
 }
 
 // ChildWaits counts the children for which a strict run has called Child.Wait.
 type ChildWaits struct {
-	ValidIn bson.ObjectID `json:"valid_in"` // as in FirstOptions
+	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Count   int           `json:"count"`
 }
 
-// Failing names the call that has been failing longest. It is outdated if that call has no failed attempt in Calls or Blocked,
-// because earlier releases leave it unchanged.
+// Failing names the call that has been failing longest. Earlier releases do not update it, so it can name a call that has since
+// succeeded. It applies only if GenerationState.RetriedCall finds a failed attempt of that call.
 type Failing struct {
 	Call    string    `json:"call"`
 	Since   time.Time `json:"since"`
-	StuckAt time.Time `json:"stuck_at,omitzero"` // zero if the reports are disabled
+	StuckAt time.Time `json:"stuck_at,omitzero"` // when the run counts as stuck; zero if reports of failing runs are disabled
 }
 
 // Attempt is an attempt of a step that has failed or is in progress. It has the fields of flow.Attempt.
@@ -152,17 +173,19 @@ type MapState struct {
 	Begun     int  `json:"begun"`               // the number of items that have begun
 	Stopped   bool `json:"stopped,omitempty"`   // no further item may begin
 	Cancelled bool `json:"cancelled,omitempty"` // the cause was a cancellation, and not an item's error
-	Limit     int  `json:"limit,omitempty"`     // if a deploy has raised it above the one in the checkpoint
+	Limit     int  `json:"limit,omitempty"`     // the Map's limit, if a deploy has raised it above the limit in the checkpoint
 }
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
 //
-// ReachedAt is set for a step that has MustFinish or Interrupted, and for every call of a run with branches.
+// After a deploy, a cancelled run may make a limited number of new calls to reach a stored call again. ReachedAt records the run's
+// number of checkpoints, plus one, when the call was last reached, so that those new calls can be counted. It is set for a step
+// that has MustFinish or Interrupted, and for every call of a run with branches.
 type CallState struct {
 	Since       time.Time `json:"since,omitzero"`
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
 	Attempts    int       `json:"attempts,omitempty"`
-	Postponed   int       `json:"postponed,omitempty"` // tries that a lasting conflict has ended; Attempts does not include them
+	Postponed   int       `json:"postponed,omitempty"` // tries postponed by a lasting write conflict; not included in Attempts
 	Error       string    `json:"error,omitempty"`
 	FailedAt    time.Time `json:"failed_at,omitzero"` // the end of the first failed attempt
 	Signal      string    `json:"signal,omitempty"`
@@ -170,20 +193,24 @@ type CallState struct {
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
 	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
-	ReachedAt   int       `json:"reached_at,omitempty"`  // see markReachedCallsLocked
-	Added       bool      `json:"added,omitempty"`       // a replay reached the call before it had caught up; see replayPosition
-	Select      string    `json:"select,omitempty"`      // the call that waits for Signal, among other sources
-	Sources     string    `json:"sources,omitempty"`     // of a strict run's Select, as a JSON array; a slice would not be comparable
-	Role        StepRole  `json:"role,omitempty"`
-	MustResolve bool      `json:"must_resolve,omitempty"` // Rewind has dropped the action's resolved result, so an attempt could repeat it
-	Origin                // set only for a step, whose checkpoint ResolveStep may store
+	ReachedAt   int       `json:"reached_at,omitempty"`  // 0 if unset; see markReachedCallsLocked
+	Added       bool      `json:"added,omitempty"`       // a deploy added the call before the point where the run had stopped
+	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
+	// Sources lists the sources with which a strict run's Select began to wait. It is the text of a JSON array, because a slice would
+	// keep CallState from being compared with ==.
+	Sources string   `json:"sources,omitempty"`
+	Role    StepRole `json:"role,omitempty"`
+	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
+	// step is resolved again, because another attempt could repeat the action's effect.
+	MustResolve bool `json:"must_resolve,omitempty"`
+	Origin           // set only for a step, so that ResolveStep can copy it into the step's checkpoint
 }
 
 // Origin says where the workflow function has made a call.
 type Origin struct {
-	Branch     string `json:"branch,omitempty"` // see branchPath; empty in earlier releases
-	MapName    string `json:"map,omitempty"`    // of the innermost Map to which the call belongs, or empty
-	BegunItems int    `json:"begun,omitempty"`  // of that Map
+	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch; earlier releases omit it
+	MapName    string `json:"map,omitempty"`    // the name of the innermost Map around the call, or empty
+	BegunItems int    `json:"begun,omitempty"`  // how many items of that Map had begun
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.
@@ -193,10 +220,10 @@ type ParentLink struct {
 	Seq        int           `json:"seq"` // Seq and StartedAt go into the parent's checkpoint of the child
 	StartedAt  time.Time     `json:"started_at"`
 	Resumes    int           `json:"resumes,omitempty"`  // how often the parent has resumed this child
-	Restarts   int64         `json:"restarts,omitempty"` // the parent's; see isLeftover
+	Restarts   int64         `json:"restarts,omitempty"` // the parent's State.Restarts; see isLeftover
 	// The other fields are set only for a child of StartChild.
 	Attached    bool      `json:"attached,omitempty"`
-	Compensates bool      `json:"compensates,omitempty"` // the parent's cancellation does not apply, only its end
+	Compensates bool      `json:"compensates,omitempty"` // the parent's end cancels the child, but the parent's cancellation does not
 	Deadline    time.Time `json:"deadline,omitzero"`     // the parent's
 	Cancelled   bool      `json:"cancelled,omitempty"`   // the parent's cancellation or deadline has reached the child
 }
@@ -227,30 +254,34 @@ type Signal struct {
 	At      time.Time `json:"at,omitzero"`      // when it was sent; zero if an earlier release sent it
 	Error   string    `json:"error,omitempty"`  // why a wait could not decode it
 	Starts  bool      `json:"starts,omitempty"` // SignalWithStart sent it, so the run must not finish without reading it
-	// AfterCancel means that Starts applies although the run is cancelled. The Cancel of earlier releases does not clear Starts.
+	// AfterCancel means that the signal arrived when the run was already cancelled, so Starts still applies. Cancel clears Starts in
+	// older signals, but the Cancel of an earlier release does not. Without this field, such an older signal would restart a cancelled
+	// run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
 }
 
-// FailedCall is a step or a child that has failed for good.
+// FailedCall is a step or a child that has failed and is not being retried.
 type FailedCall struct {
 	Step  string `json:"step,omitempty"`
 	Child string `json:"child,omitempty"`
 	Queue string `json:"queue,omitempty"` // of the child
 }
 
-// Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. It is separate
-// from FailedSteps, because an earlier release would resume such a run without its parent or children.
+// Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. Such a run leaves FailedSteps
+// empty. Otherwise the Resume of an earlier release, which reads only FailedSteps, would reopen the run without its parent or
+// children.
 type Failure struct {
 	Calls []FailedCall `json:"calls"`
 	// Outcome is the run's error. If the run's outcome differs, an earlier release has changed it, and Calls is outdated.
 	Outcome string `json:"outcome"`
 }
 
-// Period is a time during which an engine ran.
+// Period is a time during which an engine was running but did not start a schedule's overdue runs. Those runs start later instead
+// of counting as missed.
 type Period struct {
 	From     time.Time `json:"from"`
 	Until    time.Time `json:"until"`
-	PausedAt time.Time `json:"paused_at,omitzero"` // the engine's seenPausedAt
+	PausedAt time.Time `json:"paused_at,omitzero"` // when the engine last found the schedule paused
 }
 
 // Snapshot holds the fields of a stored run that the tools read. It has no times and no ObjectIDs, because a
@@ -275,7 +306,7 @@ type Snapshot struct {
 	Parent      struct{ Queue string }
 }
 
-// Parse leaves out the fields that it cannot decode. The methods of flow.Engine report such damage.
+// Parse decodes a run's snapshot. It leaves out the fields that it cannot decode, and the methods of flow.Engine report such damage.
 func Parse(data []byte) (s Snapshot) {
 	_ = json.Unmarshal(data, &s)
 	return s

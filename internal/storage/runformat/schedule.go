@@ -9,7 +9,7 @@ import (
 // SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
 const SchedulePrefix = "schedule "
 
-// IsSchedule reports whether a run with this ID and workflow is that of a schedule.
+// IsSchedule reports whether a run with this ID and workflow is a schedule's own run, as opposed to a run that a schedule starts.
 func IsSchedule(id, workflow string) bool {
 	return id == workflow && strings.HasPrefix(id, SchedulePrefix)
 }

@@ -6,29 +6,34 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// Stream describes a run's log of items. It is committed before the log's first chunk, so a run without it has no log.
+// Stream describes a run's log: the chunks that store the items of its stream. The run is committed with this value before the
+// first chunk is written, so a run without a Stream has no chunks.
 type Stream struct {
-	// Origin is the generation that created the log. It is part of the _id of each chunk, and must stay the first member.
+	// Origin is the generation that created the log, and is part of the _id of each chunk. It must stay the first field, because
+	// StreamOriginMember finds it by that position.
 	Origin bson.ObjectID `json:"origin"`
 	Reruns int64         `json:"reruns,omitempty"` // how often Rerun has kept the log
 	Start  int64         `json:"start,omitempty"`  // the last position before the latest Rerun
 	End    int64         `json:"end,omitempty"`    // the last position that the committing activation knew
-	// Unresolved has the steps with items up to End that no checkpoint has confirmed. The value is the step's latest attempt,
-	// or 0 if that is discarded. It is valid only in Generation.
+	// Unresolved holds the steps that have written items, up to End, but whose attempt no checkpoint has confirmed yet. It maps each
+	// step to its latest attempt, or to 0 if that attempt's items were discarded. It applies only while Generation is the run's
+	// generation.
 	Unresolved map[string]int64 `json:"unresolved,omitempty"`
 	Generation bson.ObjectID    `json:"generation,omitzero"`
 	TrimmedAt  int64            `json:"trimmed_at,omitempty"` // in Unix seconds: when a writer last deleted the expired chunks
 	Rewound    int64            `json:"rewound,omitempty"`    // the last position before the latest Rewind
 }
 
-// StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. No label can match it.
+// StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. It includes the enclosing member and
+// its unescaped quotes, so that the search cannot find a user's label named "origin" instead.
 const StreamOriginMember = `stream":{"origin`
 
 // Exists reports whether the run has a log.
 func (s Stream) Exists() bool { return !s.Origin.IsZero() }
 
-// MaxPosition returns the last position that can belong to a run with the given status. A later chunk comes from a former lease
-// holder. A FAILED run has no limit, because it may have been terminated during a step.
+// MaxPosition returns the last position of the log that can belong to a run with the given status. For a DONE or CANCELLED run that
+// is End, and any later chunk was written by an engine that had lost its lease. A FAILED run has no such limit, because Terminate
+// may have ended it while a step was writing items beyond End.
 func (s Stream) MaxPosition(status string) int64 {
 	if status == Done || status == Cancelled {
 		return s.End

@@ -1,18 +1,18 @@
 package runformat
 
-// LimitsPrefix follows the prefix of a queue in the names of the collections that hold its limits. No queue has such a
-// name, because a queue's name has no underscore.
+// LimitsPrefix follows a queue's prefix in the names of the collections that hold the queue's limits. Those names cannot collide
+// with the collections of another queue, because a queue's name has no underscore.
 const LimitsPrefix = "_limits_"
 
 // LimitsMarkerID is the _id of the document in a queue's counters collection that says that the queue has limits.
 const LimitsMarkerID = "limits"
 
-// Ticket is what a run or a step asks of a limit. It has the fields of flow.Ticket.
+// Ticket is the request of a run or a step for a slot of a concurrency or rate limit. It has the fields of flow.Ticket.
 type Ticket struct {
 	Limit    string `json:"limit"`
 	Key      string `json:"key,omitempty"`
 	Priority int    `json:"priority,omitempty"`
-	Cost     int    `json:"cost,omitempty"` // an issued ticket's ID has it too
+	Cost     int    `json:"cost,omitempty"` // if above 1, it is also the suffix of IssuedTicket.ID
 }
 
 // CallName returns the name of the pending call of a run that waits with this ticket.
@@ -38,7 +38,8 @@ type IssuedTicket struct {
 	State string `json:"state"`
 	// IsRated means that a rate counts the ticket, so the run must record TicketBegun once the work has begun.
 	IsRated bool `json:"rated,omitempty"`
-	// MayHaveBegun means that the work may have begun before the ticket was issued, so a cancellation must not skip it.
+	// MayHaveBegun means that the work may have begun before the ticket was issued, for example in a process that then crashed. A
+	// cancellation must not skip such work, even while the ticket waits, because its effect may already have happened.
 	MayHaveBegun bool `json:"may_have_begun,omitempty"`
 }
 

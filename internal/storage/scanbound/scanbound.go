@@ -1,8 +1,13 @@
 // Package scanbound keeps claims fast under sustained load.
 //
-// A claim scans an index that is sorted by due time. Finished work leaves deleted keys at the start of that index, and
-// the server steps over each of them until its next checkpoint. A busy claimer therefore starts its scans at a lower
-// bound. The bound expires every second, so that work which has appeared below it is found.
+// A claim scans an index that is sorted by due time. Finished work leaves deleted keys at the start of that index, and the server
+// steps over each of them until its next checkpoint. A busy claimer therefore starts its scans at a lower [Bound]. The bound
+// expires every second, so that work which has appeared below it is found.
+//
+//	from := bound.BeginScan(time.Now(), now)
+//	// Scan the due times from "from" to now, and lease n results.
+//	bound.Advance(firstDueTime)
+//	bound.CountLeases(n)
 package scanbound
 
 import (
@@ -11,12 +16,15 @@ import (
 )
 
 const (
-	// MinLeasesPerMinute is the rate from which scans have a bound. Fewer deleted keys cost too little to delay any work.
+	// MinLeasesPerMinute is the rate from which scans have a bound. At a lower rate, the deleted keys cost so little that a bound is
+	// not worth the delay that it can cause.
 	MinLeasesPerMinute = 1000
 	// Lifetime is how long scans may omit the start of the index.
 	Lifetime = time.Second
 
-	margin = time.Second // a bound lies at least this far in the past, because work is committed after its due time
+	// A bound lies at least margin in the past. A commit becomes visible a little after the due time that it stores, so scans from a
+	// more recent bound would miss new work.
+	margin = time.Second
 )
 
 // Bound is the due time at which the scans of one claimer start. The zero time stands for the start of the index.
@@ -55,8 +63,9 @@ func (b *Bound) BeginScan(systemTime, now time.Time) time.Time {
 	return b.from
 }
 
-// Advance records that the current scan has found no work that is due before first. A scan that has skipped any work
-// above its bound must not call it.
+// Advance records that the current scan has found no work that is due before first, so that the next scan can start there. A scan
+// that has skipped any work above its bound must not call Advance, because later scans would then miss that work until the bound
+// expires.
 func (b *Bound) Advance(first time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -1,5 +1,9 @@
-// Package sequence allocates the increasing sequence numbers that order events and spawns (requests to start
-// a child execution). Each kind has a counter in MongoDB. Concurrent callers share one write to it.
+// Package sequence allocates the increasing sequence numbers that order events and spawns (requests to start a child execution).
+// Each kind has a counter in MongoDB. Concurrent callers of an [Allocator] share one write to a counter:
+//
+//	first, err := allocator.Allocate(ctx, sequence.Counts{numEvents, numSpawns}, highestUsed)
+//
+// A [RangeAllocator] instead reserves a range of numbers for each execution, so that most commits need no write to a counter.
 package sequence
 
 import (
@@ -31,9 +35,9 @@ type Source interface {
 	Standalone(ctx context.Context) bool
 }
 
-// Counter is the stored state of a counter. A process that takes numbers in advance writes a random
-// ReservationID, by which it can later recognize its own write. Last alone cannot show that, because its value can recur
-// after a restore.
+// Counter is the stored state of a counter. A process that takes numbers in advance writes a random ReservationID, by which it can
+// later check that no other process has written to the counter since. Comparing Last would not be enough: after a restore from a
+// backup, other processes can bring the counter to the same value again.
 type Counter struct {
 	Last          int64
 	ReservationID bson.ObjectID
@@ -133,7 +137,7 @@ func (a *Allocator) enqueueRequest(ctx context.Context, count, mustExceed Counts
 // tryTakePreallocatedNumbers tries to take n sequence numbers from those left over from an earlier counter
 // increment. It returns false if too few are left, or if they do not all exceed mustExceed.
 func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, mustExceed int64, destination *pendingAllocation) bool {
-	// Sequence numbers must increase, so discard the leftover numbers if the caller already has a higher one.
+	// An execution's sequence numbers must increase, so discard the leftover numbers if the caller has already used one at least as high.
 	if a.nextPreallocatedSeqs[counter] <= mustExceed {
 		a.nextPreallocatedSeqs[counter], a.lastPreallocatedSeq[counter] = 0, -1
 	}

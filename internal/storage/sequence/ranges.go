@@ -7,21 +7,23 @@ import (
 )
 
 const (
-	// A range is sized for this many commits like the one that starts it. At worst, each range costs one counter write.
+	// A new range has enough numbers for this many commits of the current commit's size. At worst, each range costs one counter write.
 	commitsPerRange = 512
 	maxRangeLength  = 1 << 16
 	maxBlockSize    = 1 << 26
-	// A counter that is near its limit still supplies up to this many numbers, so that commits rarely write to it.
+	// A counter must not pass the Unix time in microseconds, so blocks shrink near that limit. They may still have up to this many
+	// numbers, because otherwise every commit would write to the counter.
 	maxGuaranteedBlockSize = 1000
-	// If a block is discarded with numbers left, the next is half as large, to waste less. This limits the halvings.
+	// If a block is discarded with numbers left, the next block is half as large, to waste fewer numbers. This is the maximum number
+	// of such halvings in a row.
 	maxBlockHalvings = 6
 )
 
 // Block is a series of consecutive numbers that one write took from a counter. A RangeAllocator divides it into ranges.
 type Block struct {
 	First, Last int64
-	// Floor is the counter's value before its first block, or after it was last raised for a restore. Ranges that end
-	// at or below it are invalid.
+	// Floor is the counter's value before its first block, or after an operator last raised it following a restore. A range that ends
+	// at or below Floor is invalid, because a restored execution may already have used its numbers.
 	Floor int64
 }
 
@@ -38,12 +40,13 @@ type RangeRequest struct {
 	Count     int64
 	Highest   int64 // the highest number that the execution has used
 	RangeLast int64 // the end of the execution's range, or 0
-	Fresh     bool  // the numbers must exceed all that any process took before the request
+	Fresh     bool  // take the numbers from a new block, so that they exceed all that any process has taken so far
 }
 
 // RangeAllocator reserves a range of numbers from one counter for each execution. The execution stores the end of its range, so
-// every process can continue within it without writing to the counter. An Allocator, in contrast, must discard its block
-// whenever another process has given the execution a higher number. A RangeAllocator is safe for concurrent use.
+// every process can continue within the range without writing to the counter. An Allocator, in contrast, must discard its block and
+// write to the counter whenever another process has given the execution a higher number. A RangeAllocator is safe for concurrent
+// use.
 type RangeAllocator struct {
 	source         BlockSource
 	counter        int
@@ -60,7 +63,9 @@ type RangeAllocator struct {
 
 type refill struct {
 	done chan struct{}
-	err  error // nil if the sender's context ended, so that a waiting caller sends another write
+	// err is the write's error. It stays nil if the sender's context ended, so that a waiting caller sends another write instead of
+	// failing because of the sender's cancellation.
+	err error
 }
 
 // NewRangeAllocator returns a RangeAllocator that takes about rangesPerBlock ranges from a counter at once.
@@ -152,7 +157,7 @@ func (a *RangeAllocator) refillBlock(ctx context.Context, r RangeRequest) error 
 func (a *RangeAllocator) takeBlock(ctx context.Context, minSize, maxSize, mustExceed int64) (Block, error) {
 	a.mu.Unlock()
 	defer a.mu.Lock()
-	// Other callers wait for this write, so the source's timeout replaces this caller's deadline.
+	// Other callers wait for this write, so the source's timeout replaces this caller's deadline. The write is still cancelled when ctx ends.
 	writeCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()

@@ -22,9 +22,10 @@ type reservingSeqSource struct {
 	sparesByCounter  [2]spareNumberRange
 	highestAllocated Counts // keeps numbers increasing even if a counter's document is lost
 
-	// Spare numbers are discarded once another process takes higher ones. So spares are reserved only after several increments
-	// in a row with no other process in between. These fields hold the current number of such increments, the required number,
-	// and the number of requests served from spares. Serving many requests lowers the required number.
+	// Reserving spares is wasteful while other processes use the counter, because each of their increments makes the spares useless.
+	// So spares are reserved only after a streak of increments with no other process in between. These fields hold the length of the
+	// current streak, the required length, and the number of requests served from spares. adjustThresholdAfterLostReservation adapts
+	// the required length.
 	consecutiveUncontendedIncrements, uncontendedIncrementsBeforeReserving, requestsServedFromSpares int
 }
 
@@ -96,9 +97,9 @@ func (r *reservingSeqSource) takeSpareNumbers(count Counts) (got incrementResult
 	return got
 }
 
-// adjustThresholdAfterLostReservation sets how many increments in a row this process must make before it
-// reserves spare numbers again. It is called when another process has taken higher numbers than the spares.
-// The count doubles, but halves instead if the spares served more requests than the doubled count.
+// adjustThresholdAfterLostReservation is called when another process has made the spare numbers useless by taking higher ones. It
+// sets how many uncontended increments in a row must precede the next reservation. That threshold normally doubles. It halves
+// instead if the spares were worthwhile, which means that they served more requests than twice the threshold.
 func (r *reservingSeqSource) adjustThresholdAfterLostReservation() {
 	if r.uncontendedIncrementsBeforeReserving *= 2; r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
 		r.uncontendedIncrementsBeforeReserving /= 4

@@ -20,23 +20,24 @@ type Cluster struct {
 	Shards []string
 	// Keys holds the shard key of each sharded collection.
 	Keys map[string]Key
-	// Probes holds a probe for each shard that stores a part of the collections, sorted by shard. It omits a
-	// shard that no simple query reaches alone, for example because the shard key has several fields.
+	// Probes holds a probe for each shard that stores a part of the collections, sorted by shard. A shard is omitted if no simple
+	// query goes to that shard alone, for example because the shard key has several fields.
 	Probes []Probe
 }
 
-// Probe is a query that matches nothing, and that a router sends to exactly one shard.
+// Probe is a query that matches nothing, and that a router sends to exactly one shard. It serves to test whether that shard responds.
 type Probe struct {
 	// Shard is the name of that shard.
 	Shard string
 	// Collection is the name of the collection to query.
 	Collection string
-	// Filter contains the whole shard key, so it also suits an update.
+	// Filter contains the whole shard key, so it can also be the filter of an update.
 	Filter bson.D
 }
 
-// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe
-// of the primary shard queries a sharded collection if it can, and otherwise the first unsharded one in collections.
+// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe of the
+// primary shard queries a sharded collection if that shard stores a part of one. Otherwise it queries the first unsharded
+// collection in collections.
 func ReadCluster(ctx context.Context, db *mongo.Database, collections []string) (*Cluster, error) {
 	shards, err := Shards(ctx, db)
 	if err != nil {
@@ -104,7 +105,8 @@ func (l Layout) hashesOfIntegers(ctx context.Context, n int) ([]int64, error) {
 		Hashes []int64 `bson:"hashes"`
 	}
 	hashes := bson.M{"$map": bson.M{"input": bson.M{"$range": bson.A{0, n}}, "in": bson.M{"$toHashedIndexKey": "$$this"}}}
-	// The server evaluates an expression only on a document. This catalog entry can be read even if all shards are down.
+	// The server computes the hashes in a projection, which needs some document to project. Use the collection's catalog entry,
+	// because it can be read even if all shards are down.
 	err := catalog(l.coll.Database(), "collections").
 		FindOne(ctx, bson.M{"_id": namespace(l.coll)}, options.FindOne().SetProjection(bson.M{"hashes": hashes})).Decode(&result)
 	return result.Hashes, err

@@ -1,5 +1,9 @@
-// Package shardkey defines the shard keys that keep the stores' guarantees, reads how collections are sharded,
-// and shards them. Its functions need a client of a router (mongos), and return driver errors unchanged.
+// Package shardkey defines the shard keys that keep the stores' guarantees, reads how collections are sharded, and shards them. Its
+// functions need a client of a router (mongos), and return driver errors unchanged.
+//
+//	err := shardkey.ByID.Check(ctx, executions) // fails if the collection has an unsafe shard key
+//
+// A [Rule] names the safe key of a collection, [Shard] shards collections, and [ReadCluster] describes where they are stored.
 package shardkey
 
 import (
@@ -47,13 +51,14 @@ type Rule struct {
 }
 
 var (
-	// ByID is the rule for all collections except deliveries and checkpoints. Each shard enforces the uniqueness of _id
-	// only among its own documents.
+	// ByID is the rule for all collections except deliveries and checkpoints. Each shard enforces the uniqueness of _id only among its
+	// own documents, so with another key, two shards could each store an execution with the same ID.
 	ByID = Rule{Field: "_id", Risk: "two shards can store the same ID"}
-	// ByRun is the rule for checkpoints. The field is part of _id, and each read selects one run.
+	// ByRun is the rule for checkpoints. The run's ID is part of _id, so two checkpoints of the same step go to the same shard, which
+	// rejects the second. Each read selects one run, and so needs only one shard.
 	ByRun = Rule{Field: "_id.run", Risk: "two shards can store different results of one step, or each replay reads every shard"}
-	// ByOrderingKey is the rule for deliveries. Shards commit a transaction at different times, so the
-	// deliveries of an ordering key must be on one shard.
+	// ByOrderingKey is the rule for the outbox's deliveries. Shards commit a transaction at different times. If the deliveries of one
+	// ordering key were on several shards, a later event could therefore become visible, and be delivered, before an earlier event.
 	ByOrderingKey = Rule{Field: "key", Risk: "events with the same key can be delivered out of order"}
 )
 

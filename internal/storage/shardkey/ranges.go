@@ -88,7 +88,8 @@ func (l Layout) move(ctx context.Context, c chunk, to string) error {
 		if err := l.moveFrom(ctx, next[0].Min, to); err != nil {
 			return err
 		}
-		remaining = bson.M{"$gt": next[0].Min, "$lt": c.Max} // only move forward, or this could compete with the balancer forever
+		// Never return to an earlier part of the chunk. If the balancer moves that part away again, this loop would otherwise never end.
+		remaining = bson.M{"$gt": next[0].Min, "$lt": c.Max}
 	}
 }
 

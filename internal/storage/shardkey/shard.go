@@ -104,8 +104,9 @@ func (r Request) apply(ctx context.Context) error {
 	return err
 }
 
-// shardCollection builds the key's index first, because the server does so only for an empty collection, and a
-// partial index cannot support a shard key.
+// shardCollection creates the index for the shard key, and then shards the collection. The server creates that index itself only
+// for an empty collection. The store's own index on the same field may not qualify, because a partial index cannot support a shard
+// key.
 func (r Request) shardCollection(ctx context.Context) error {
 	if r.Key.IsHashed() { // the only ranged key is _id, which always has an index
 		_, err := r.Collection.Indexes().CreateOne(ctx, mongo.IndexModel{Keys: bson.D(r.Key)})
@@ -120,8 +121,8 @@ func (r Request) shardCollection(ctx context.Context) error {
 // LockBusy, ConflictingOperationInProgress and StaleConfig.
 var busyCodes = []int{24, 46, 117, 13388}
 
-// ensure calls change unless isDone reports true, and repeats it while the cluster is busy. A change may fail because
-// another process has just made it, so ensure checks isDone again before it returns the error.
+// ensure calls change unless isDone reports true, and repeats the call while the cluster is busy. change may fail because another
+// process has just made the same change, so ensure checks isDone again before it returns change's error.
 func ensure(ctx context.Context, isDone func(context.Context) (bool, error), change func(context.Context) error) error {
 	var changeErr error
 	for {
