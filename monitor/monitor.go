@@ -17,39 +17,42 @@ import (
 
 // Options configures the monitor. The zero value shows the whole execution store, read-only.
 //
-// A page may send about 100 queries in sequence for each store or queue. Each query has a timeout, but the page as a whole has none, unless
-// your middleware sets a deadline.
+// The fields whose names end in Actions enable buttons that change data. Anyone who can reach the handler can press those buttons.
+// See docs/monitor.md#actions.
 type Options struct {
 	// Outbox, if not nil, adds the pages for this outbox store.
 	Outbox *outbox.Store
 	// Engines adds the pages for the queue of each engine. The engines need not be running. Nil elements and repeated
 	// queues are ignored. The first page then summarizes the store, the outbox and all queues.
 	Engines []*flow.Engine
-	// Actions lets anyone who can reach the pages requeue dead letters, dead-letter stuck entries, and signal,
-	// cancel and resume runs.
+	// Actions lets operators requeue dead letters, dead-letter stuck entries, and signal, cancel and resume runs.
 	Actions bool
-	// ControlActions also lets them retry entries and failing runs at once, interrupt handlers, and pause and resume executions.
-	// Lists offer no retry for interrupted work, whose old handler may still be running. It has no effect without Actions.
+	// ControlActions also lets operators retry entries and failing runs at once, interrupt handlers, and pause and resume executions.
+	// It has no effect without Actions. Lists offer no retry for interrupted work, whose old handler may still be running.
 	ControlActions bool
-	// PermanentActions also lets them discard dead letters, terminate runs and repair damaged executions.
+	// PermanentActions also lets operators discard dead letters, terminate runs and repair damaged executions.
 	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
 	// Together with ControlActions, it also lets them override the quotas of a queue's limits.
 	PermanentActions bool
-	// BulkActions also lets them cancel or resume all runs that match a filter, after a preview. It has no effect without Actions.
+	// BulkActions also lets operators cancel or resume all runs that match a filter, after a preview. It has no effect without Actions.
 	BulkActions bool
-	// RepairActions also lets them rewind a paused run and resolve its pending steps, after a preview, and so pause and resume runs
-	// other than schedules. A rewind repeats effects; see flow.Engine.Rewind. It has no effect without Actions.
+	// RepairActions also lets operators rewind a paused run and resolve its pending steps, after a preview. A repair needs a pause, so
+	// they can also pause and resume runs other than schedules. It has no effect without Actions.
+	// A rewind repeats effects; see flow.Engine.Rewind.
 	RepairActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It
 	// is called concurrently. If Payload is nil, JSON is indented and other data is shown as is. IDs, labels,
 	// statuses, errors, the keys of requests and the reasons of cancellations are not payloads and are always shown.
 	// With a custom Codec, the State of a run has only the size of each encoded value.
+	// See docs/monitor.md#hiding-sensitive-data.
 	Payload func(Payload) string
 }
 
 // New returns the monitor's HTTP handler. The handler is safe for concurrent use, and does not contact the
 // database until it serves a request. store may be nil to show only Options.Outbox and Options.Engines. It may also be the
 // result of flow.Engine.Store.
+//
+// The handler performs no authentication, so wrap it in your own middleware.
 func New(store *mongostore.Store, opts Options) http.Handler {
 	s := newSite(store, opts)
 	guard := http.NewCrossOriginProtection()
@@ -57,7 +60,7 @@ func New(store *mongostore.Store, opts Options) http.Handler {
 	return guard.Handler(s)
 }
 
-// monitor serves the pages of one part of a site: a queue, or the store that New received together with the outbox.
+// monitor serves the pages of one part of a site. A part is either one queue, or the store that New received together with the outbox.
 type monitor struct {
 	site           *site
 	opts           Options
@@ -69,7 +72,7 @@ type monitor struct {
 
 	executionIndexesExist, outboxIndexesExist atomic.Bool  // true once the store's indexes are known to exist
 	limitsExist, schedulesExist               atomic.Bool  // true once the queue is known to have any
-	schedulesCheckedInMinute                  atomic.Int64 // since the Unix epoch
+	schedulesCheckedInMinute                  atomic.Int64 // the minute of the last check for schedules, counted from the Unix epoch
 }
 
 // pageRequest holds the parts of an HTTP request that pages need. now is the time at which the request
@@ -163,7 +166,7 @@ func (m *monitor) servePage(w http.ResponseWriter, r *pageRequest) {
 }
 
 func (m *monitor) loadPage(r *pageRequest, rt pageRoute) (_ loadedPage, err error) {
-	// This comes first, so that an error page reloads too and the page returns after an outage.
+	// Parse the refresh interval first, so that an error page reloads too. A page that is left open then recovers by itself after an outage.
 	if r.refresh, err = parseAutoRefresh(r.query); err != nil {
 		return loadedPage{}, err
 	}
