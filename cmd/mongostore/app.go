@@ -28,14 +28,14 @@ type app struct {
 	jsonOutput       bool
 	changesConfirmed bool // -yes: apply changes instead of doing a dry run
 	showsVersion     bool
-	countsCompleted  bool // the output has the number of completed deliveries, whose cost does not follow the backlog
-	guessesStatuses  bool // the application's Config.FinishedStatuses are not recorded or not readable
+	countsCompleted  bool // count completed deliveries too, which is slow if the outbox has many
+	guessesStatuses  bool // the application's Config.FinishedStatuses are unknown, so the defaults apply
 
-	commands      []subcommand // the table subcommands; a direct reference from a subcommand would be an initialization cycle
+	commands      []subcommand // the variable subcommands, which a subcommand cannot use without an initialization cycle
 	line          commandLine
 	uriSource     string   // the flag or variable that set uri
-	warnings      []string // warnings about the command line wait until connect, so that a usage error stays one line
-	stdinVariants []string // see lineVariants
+	warnings      []string // printed by connect, so that a usage error before then remains a single line
+	stdinVariants []string // other IDs that the lines of standard input may mean; see lineVariants
 	foundNothing  bool     // a listing was empty
 
 	client         *mongo.Client
@@ -145,7 +145,7 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 	return err
 }
 
-// unknownCommandError does not quote name, which may be a connection string.
+// unknownCommandError does not repeat name in the error, because a misplaced argument may be a connection string with a password.
 func unknownCommandError(name string) error {
 	if near := nearestName(name, append(subcommandNames(subcommands), "help")); near != "" {
 		return usageErrorf("unknown command (did you mean %s?); see `mongostore help`", near)
@@ -217,7 +217,7 @@ var extraArgsHints = map[string]string{
 func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
 		switch forOutbox, storeSpecific := isOutboxOnlyFlag[f.Name]; {
-		case cmd.impliesFlow(): // the -key of signal is not the -key of list
+		case cmd.impliesFlow(): // a subcommand for runs may reuse a name: the -key of signal does not need -outbox
 		case storeSpecific && forOutbox && !a.useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
 		case storeSpecific && !forOutbox && a.useOutbox:
@@ -235,9 +235,9 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 	return nil
 }
 
-// checkEmptyFilters handles a filter whose value is empty, usually because a variable is unset. Such a filter
-// would select everything, so it is an error. The subcommands of earlier releases only warn, because scripts may
-// pass optional filters in this way.
+// checkEmptyFilters rejects a filter whose value is empty. Otherwise `discard -execution order-7 -cause "$CAUSE"` with an unset variable
+// would discard all dead letters of order-7. The subcommands list, dead and requeue only warn, unless -ids is set, because earlier releases
+// let scripts pass optional filters to them in this way.
 func (a *app) checkEmptyFilters() (err error) {
 	rejects := !slices.Contains([]string{"list", "dead", "requeue"}, a.line.cmd.name) || a.line.isSet("ids")
 	a.line.flags.Visit(func(f *flag.Flag) {

@@ -34,10 +34,11 @@ func backdateCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// checkBackdate refuses a change that would not help, because the operator would then resume a run that times out.
+// checkBackdate returns an error if backdating cannot help: the run is not paused, has no unread signal with this name, or stops waiting
+// for the signal by the time at. Without this check, the operator would see a success and resume the run, which would then time out.
 func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Time) error {
 	var state runformat.State
-	_ = json.Unmarshal(run.Data, &state) // the engine reports damage
+	_ = json.Unmarshal(run.Data, &state) // a damaged snapshot fails the checks below, or else Backdate reports it
 	id := run.Summary.ID
 	switch {
 	case run.Summary.PausedAt.IsZero():
@@ -57,7 +58,8 @@ func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Tim
 	return nil
 }
 
-// signalDeadline returns the time from which a call ignores its signal, or zero. A source of a Select has the deadline of that Select.
+// signalDeadline returns the deadline of a wait for a signal, or zero if it has none. The wait ignores a signal that was sent at that time
+// or later. If the signal is one of the alternatives of a Select, the deadline of the Select applies.
 func signalDeadline(state *runformat.State, call runformat.CallState) time.Time {
 	return cmp.Or(call.Until, state.Calls[call.Select].Until)
 }

@@ -27,8 +27,8 @@ type backend interface {
 	// stuckEntries yields the entries whose handler is failing or long-running, the longest stuck first.
 	stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error]
 	deadLetters(ctx context.Context, s deadLetterFilter) iter.Seq2[pendingOrDeadEntry, error]
-	// findDeadLetter and findPendingEntry look up an entry by ID. If there is none, they return an *exitError.
-	// For a delivery with another status, they return the delivery too.
+	// findDeadLetter and findPendingEntry look up an entry by ID. If there is none, they return an *exitError. If an outbox delivery has the
+	// ID but the wrong status, they return that delivery along with the error.
 	findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	requeue(ctx context.Context, some []pendingOrDeadEntry) (int, error)
@@ -73,14 +73,14 @@ type pendingOrDeadEntry struct {
 	Content      json.RawMessage `json:"content,omitempty"` // the event's payload, or the child execution's input
 
 	storeEntry mongostore.Entry
-	position   int64 // the sequence number, or a timer's time
+	position   int64 // the sort key for delivery order: the sequence number, or a timer's fire time
 
 	runCondition runquery.Condition // set only for a run
-	difference   causes.Difference  // set only for a blocked strict run
+	difference   causes.Difference  // how the code differs from the stored run; set only for a blocked strict run
 }
 
-// sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered.
-// The kinds child, event and timer are delivered in their alphabetical order.
+// sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered. A relay
+// delivers children, then events, then timers. That is also their alphabetical order, so the function can compare Kind as a string.
 func sortInDeliveryOrder(entries []pendingOrDeadEntry) {
 	slices.SortStableFunc(entries, func(a, b pendingOrDeadEntry) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Handler, b.Handler), cmp.Compare(a.Key, b.Key),

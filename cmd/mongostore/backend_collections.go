@@ -22,10 +22,10 @@ import (
 
 // collectionNames holds the collections of the outbox, and those of the execution store or the selected queue.
 type collectionNames struct {
-	prefix                                           string // Config.Prefix, followed by that of the selected queue
+	prefix                                           string // Config.Prefix, followed by the prefix of the selected queue, if any
 	executions, counters, checkpoints, notifications string
 	deliveries, events, keys, outboxNotifications    string
-	limits, limitNotifications                       string // only of a queue
+	limits, limitNotifications                       string // used only if a queue is selected
 }
 
 // selectStore selects the queue a.queueName if useFlow is true, and otherwise the execution store. It sets a.names.
@@ -46,8 +46,8 @@ func (a *app) collection(name string) *mongo.Collection {
 	return a.client.Database(a.dbName).Collection(name)
 }
 
-// listCollectionNames lists the collections that match filter. If the user may not list all, it lists those on
-// which the user has a privilege, and isPartial is true.
+// listCollectionNames lists the collections that match filter. If the user lacks the listCollections privilege, it lists only the
+// collections on which the user has some privilege, and isPartial is true.
 func listCollectionNames(ctx context.Context, db *mongo.Database, filter bson.D) (names []string, isPartial bool, err error) {
 	if names, err = db.ListCollectionNames(ctx, filter); !mongox.IsRejection(err) {
 		return names, false, err
@@ -90,8 +90,9 @@ func (a *app) probeCollection(ctx context.Context, name string) (collectionState
 	return collectionAbsent, nil
 }
 
-// verifyCollectionIsNotAbsent fails for a missing store, which would otherwise look empty. It accepts a forbidden
-// collection, because the next query reports the missing privilege.
+// verifyCollectionIsNotAbsent returns an error if a collection does not exist. MongoDB treats a missing collection as empty, so a mistyped
+// -db would otherwise report that nothing is stuck. A collection that the user may not read passes, because the next query reports the
+// missing privilege.
 func (a *app) verifyCollectionIsNotAbsent(ctx context.Context, name string) error {
 	state, err := a.probeCollection(ctx, name)
 	if err == nil && state == collectionAbsent {
@@ -100,8 +101,8 @@ func (a *app) verifyCollectionIsNotAbsent(ctx context.Context, name string) erro
 	return err
 }
 
-// hasIndexWithKeys reports whether an existing collection has an index with the keys of spec, whatever its
-// options. The server rejects a hint for a missing index.
+// hasIndexWithKeys reports whether an existing collection has an index with the keys of spec, whatever its options. It needs no listIndexes
+// privilege: it sends a query with those keys as the hint, which the server rejects if no such index exists.
 func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.Spec) (bool, error) {
 	filter := bson.D{}
 	if spec.PartialField != "" {
@@ -125,7 +126,7 @@ func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.
 func (a *app) findAnyID(ctx context.Context, name string, ids []string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	const overheadBytes = 1 << 10 // limits a batch to some thousand IDs
+	const overheadBytes = 1 << 10 // added to the size of each ID, so that a batch holds only a few thousand
 	for _, batch := range mongox.SplitBatches(ids, func(id string) int { return len(id) + overheadBytes }) {
 		doc, err := a.collection(name).FindOne(ctx, document.AnyID(batch), options.FindOne().SetProjection(document.OnlyID)).Raw()
 		if !errors.Is(err, mongo.ErrNoDocuments) {

@@ -10,11 +10,11 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// runBackend is the backend of a queue of workflow runs. A run with a failing step has no failing entry: it waits for a timer.
-// The subcommands stats and stuck therefore report such runs separately.
+// runBackend is the backend of a queue of workflow runs. When a step fails, its run sets a timer for the retry. The store sees only that
+// ordinary timer, and does not report the run as stuck. runBackend therefore adds such runs to the results of stats and stuck.
 type runBackend struct {
 	*executionBackend
-	countsOnlyActive bool // the statistics leave out sleeping runs and schedules, so that their cost does not grow with those
+	countsOnlyActive bool // do not count sleeping runs and schedules, of which a queue may have millions
 }
 
 // backend returns x, or its runBackend if x holds a queue.
@@ -25,7 +25,7 @@ func (x *executionBackend) backend() backend {
 	return x
 }
 
-// runQueries requires that x holds a queue.
+// runQueries returns the queries for workflow runs. x must hold a queue.
 func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x.Store) }
 
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
@@ -53,8 +53,9 @@ func (r runBackend) countRuns(ctx context.Context) (flow.Stats, error) {
 	return flow.Stats{Stats: active, Retrying: int64(c.Retrying), Failing: int64(c.Failing), Blocked: int64(c.Blocked)}, err
 }
 
-// stuckEntries yields the stuck entries, then the failing runs, and then the runs that are retrying but not yet failing.
-// It reads the runs once, so that none is missed while it begins to count as failing.
+// stuckEntries yields the stuck entries, then the failing runs, and then the runs that are retrying but do not count as failing yet. It
+// reads both groups of runs in one pass. With a query for each group, a run that began to count as failing between the two queries would be
+// in neither.
 func (r runBackend) stuckEntries(ctx context.Context) iter.Seq2[pendingOrDeadEntry, error] {
 	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range r.executionBackend.stuckEntries(ctx) {

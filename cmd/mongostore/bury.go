@@ -24,7 +24,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 			var e pendingOrDeadEntry
 			if e, err = store.findPendingEntry(ctx, id); err == nil {
 				found = append(found, e)
-			} else if !e.isFinishedDelivery() { // the list of a handler's deliveries includes finished ones
+			} else if !e.isFinishedDelivery() { // skip a finished delivery, because IDs piped from `list -outbox` may include some
 				return store.explainMissingEntry(ctx, id, err)
 			}
 		}
@@ -34,9 +34,9 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 		if skipped := len(ids) - len(found); skipped > 0 {
 			a.logf("skipping %s already completed or dead", pluralize(skipped, "delivery that is", "deliveries that are"))
 		}
-		sortInDeliveryOrder(found) // only the head of a key's queue can be buried
+		sortInDeliveryOrder(found) // the outbox can bury only the first delivery of a key, so bury them in order
 		if !a.useOutbox {
-			slices.Reverse(found) // burying an execution's first entry lets a relay deliver the next
+			slices.Reverse(found) // bury the last entry first; otherwise a relay could deliver the next entry before it is buried
 		}
 		set := &changeSet{app: a}
 		for _, e := range found {

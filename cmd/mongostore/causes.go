@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/causes"
 )
 
-// filterByCause yields the entries whose error matches the value of a -cause flag. The value may be pasted from
-// the command's output, so it may be a causes.Group, contain escapes or end in "...".
+// filterByCause yields the entries whose error matches the value of a -cause flag. Users paste that value from the command's output. It may
+// therefore have the * wildcards of causes.Group, escapes such as \n, or the "..." of a truncated line.
 func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.Seq2[pendingOrDeadEntry, error] {
 	pattern := cmp.Or(strings.TrimSuffix(cause, "..."), cause) // "..." alone must not select everything
 	matches := func(text string) bool {
@@ -36,13 +36,13 @@ func addCausesFlag(flags *flag.FlagSet) *bool {
 	return flags.Bool("causes", false, "group by cause, most frequent first; * stands for a port, an ID or a time that varies")
 }
 
-// errorCauseCount is the number of failing or dead-lettered entries whose error texts belong together.
+// errorCauseCount counts the failing or dead-lettered entries that have the same error, apart from details such as ports and IDs.
 type errorCauseCount struct {
 	Cause   string    `json:"cause"` // the error text, or its causes.Group if the texts differ; -cause accepts either
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ
-	Remedy  string    `json:"remedy,omitempty"`  // set only if the cause blocks strict runs; it is that of Example, if any
+	Remedy  string    `json:"remedy,omitempty"`  // set only if the cause blocks strict runs; it is the remedy for the first such run
 }
 
 // causeCounts holds the counts by causes.Group.

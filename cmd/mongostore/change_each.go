@@ -27,10 +27,11 @@ func cannotChange(reason, hint string) error {
 type changeSet struct {
 	app     *app
 	changes []itemChange
-	refusal *exitError // the latest skip that fails the command; printed last, as the command's error
+	refusal *exitError // the latest skipError with a nonzero exit code; the command returns it as its error
 }
 
-// add records the plan for one item. It returns err unless that is a skipError.
+// add takes the results of planning one item. If err is nil, it records the change. If err is a skipError, it reports the skip and returns
+// nil. It returns any other error.
 func (s *changeSet) add(change itemChange, err error) error {
 	if err != nil {
 		return s.reportSkip(err)
@@ -90,7 +91,8 @@ func (a *app) applyEach(ctx context.Context, c plannedChange, changes ...itemCha
 	return (&changeSet{app: a, changes: changes}).apply(ctx, c)
 }
 
-// executionPlanner decides how to change an execution. The change must not retain the inspection, which can be large.
+// executionPlanner decides how to change an execution. The returned change must not refer to the inspection: all changes are planned before
+// the first is applied, so every selected document would stay in memory.
 type executionPlanner func(x *executionBackend, in *mongostore.Inspection) (itemChange, error)
 
 // changeExecutions plans a change for each execution that ids name, directly or by one of its entries, and then
@@ -157,7 +159,8 @@ func (a *app) changeDeliveries(ctx context.Context, ids []string, effect string,
 	return set.apply(ctx, plannedChange{effectDescription: effect})
 }
 
-// changeByID adapts a method such as Store.Pause. The change returns ifUnchanged if the method reports false.
+// changeByID returns an itemChange that calls a method such as Store.Pause with id. If the method reports that it changed nothing, the
+// itemChange returns ifUnchanged.
 func (a *app) changeByID(method func(context.Context, string) (bool, error), id string, ifUnchanged error) itemChange {
 	return func(ctx context.Context) error {
 		switch changed, err := method(ctx, id); {

@@ -79,7 +79,8 @@ func (t *completionTable) fill(script, separator, caseFormat string) string {
 	).Replace(script)
 }
 
-// Each script finds the subcommand, and offers nothing for the value of a flag or after "--".
+// Each script finds the subcommand among the typed words, and offers its flags or arguments. It offers nothing for the value of a flag, or
+// after "--". The script for bash also skips "=" and the word after it, because bash splits "-db=shop" into three words.
 
 // Bash splits "-db=shop" into three words.
 const bashCompletion = `_mongostore() {

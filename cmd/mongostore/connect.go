@@ -26,7 +26,7 @@ const (
 	driverAppName          = "mongostore command" // identifies this client in the server log
 )
 
-// connect creates the client and sets the default database. It waits for a server only in verifyAmbiguousHost.
+// connect creates the client and sets the default database. It does not wait for a server, unless verifyAmbiguousHost needs to ping it.
 func (a *app) connect(ctx context.Context) error {
 	if a.client != nil {
 		return nil
@@ -61,13 +61,13 @@ func (a *app) connect(ctx context.Context) error {
 	return nil
 }
 
-// clientOptions returns the driver options. The connection string overrides the command's defaults, except
-// that all reads go to the primary, because a preview must count what the change will find. The
-// driver checks the servers every second, so that it notices a recovered server before the command times out.
+// clientOptions returns the driver options. The connection string overrides the command's defaults, except for the read preference. All
+// reads go to the primary, because a preview from a lagging secondary could differ from what -yes then changes. The driver checks the
+// servers every second, so that it notices a recovered server before the command times out.
 func (a *app) clientOptions() *options.ClientOptions {
 	opts := options.Client().SetServerSelectionTimeout(serverSelectionTimeout).SetHeartbeatInterval(time.Second).
 		ApplyURI(a.uri).SetReadPreference(readpref.Primary()).SetAppName(driverAppName).SetMonitor(a.deleteCounter.commandMonitor())
-	if opts.Direct != nil && *opts.Direct { // the driver then reads from that server, whatever the read preference
+	if opts.Direct != nil && *opts.Direct { // a direct connection ignores the read preference, so detect a secondary
 		opts.SetServerMonitor(&event.ServerMonitor{ServerDescriptionChanged: func(e *event.ServerDescriptionChangedEvent) {
 			a.readsSecondary.Store(e.NewDescription.Kind == description.ServerKindRSSecondary.String())
 		}})
@@ -111,7 +111,8 @@ func (a *app) checkStoreSelection() error {
 	if !cmd.changesData() {
 		return nil
 	}
-	if line.isEmpty("db") && !slices.Contains([]string{"requeue", "bury", "purge"}, cmd.name) { // earlier releases accept it for these
+	// An empty -db is an error, except in these three subcommands, for which earlier releases accept it.
+	if line.isEmpty("db") && !slices.Contains([]string{"requeue", "bury", "purge"}, cmd.name) {
 		return usageErrorf("-db must not be empty")
 	}
 	if _, given := line.given["uri"]; !given && a.uriSource == "MONGODB_URI" {

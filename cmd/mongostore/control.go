@@ -20,15 +20,17 @@ import (
 type runChange struct {
 	effectDescription, successHint string // these and preview are as in plannedChange
 	preview                        *runquery.Preview
-	createsRun                     bool // for an unused ID, check gets an empty inspection
-	// check returns a skipError if the run needs no change or would reject it. A preview thus fails as the change would.
+	createsRun                     bool // if true, an unknown ID is not an error, and check gets an empty inspection
+	// check returns a skipError if the run needs no change or would reject it. It is also called without -yes, so that a dry run does not
+	// promise a change that would fail.
 	check   func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error
 	perform func(ctx context.Context, e *flow.Engine, id string) error
 	// describeEffect, if set, replaces effectDescription once all runs have been checked.
 	describeEffect func() string
 }
 
-// changeRuns is changeExecutions for runs, except that the ID of an entry does not stand for its run.
+// changeRuns checks each run in ids, and then applies c to those that pass. Unlike changeExecutions, it does not accept the ID of an entry
+// in place of the run's ID.
 func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	x, err := a.openExecutions(ctx)
 	if err != nil {
@@ -43,7 +45,7 @@ func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	if c.describeEffect != nil {
 		c.effectDescription = c.describeEffect()
 	}
-	if x.schedulesToStop > 0 { // with many runs, the messages about each have scrolled away
+	if x.schedulesToStop > 0 { // repeat this in the summary, because the warning about each schedule may have scrolled away
 		c.effectDescription += "; this stops " + pluralize(x.schedulesToStop, "schedule", "schedules")
 	}
 	return set.apply(ctx, plannedChange{effectDescription: c.effectDescription, successHint: c.successHint, preview: c.preview})
@@ -132,7 +134,7 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 				switch isRepeat, err := x.IsProcessed(ctx, id, key); {
 				case err != nil:
 					return err
-				case isRepeat: // succeeds even if the run has finished since
+				case isRepeat: // not an error even if the run has finished since, so that a script can repeat the command
 					return needsNoChange(a.nameItem(id)+" has already had a signal with the key "+shellQuoteID(key), "")
 				}
 			}
@@ -156,10 +158,11 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 	}
 }
 
-// checkNamesOfSignal checks a key that the run has not had yet, and the signal's name unless the run is waiting for it.
+// checkNamesOfSignal rejects a signal name or a key that looks like a typing mistake; see checkNewName. A name that the run is waiting for
+// is always accepted. The caller has already handled a key that the run has had.
 func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) error {
 	switch {
-	case !run.Summary.FinishedAt.IsZero(): // it gets no signal, and must not keep the other runs from getting theirs
+	case !run.Summary.FinishedAt.IsZero(): // a finished run is skipped; a usage error here would also stop the signals to the other runs
 		return nil
 	case slices.Contains(runformat.Parse(run.Data).AwaitedSignals(), name):
 		return a.checkNewName("-key", key)
@@ -167,7 +170,8 @@ func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) e
 	return cmp.Or(a.checkNewName("NAME", name), a.checkNewName("-key", key))
 }
 
-// noteOtherAwaitedSignals points out a name that may be misspelled. That is no error, because a signal may come early.
+// noteOtherAwaitedSignals prints a note if the run is waiting for other signals than name, which may then be misspelled. This is not an
+// error, because a signal may be sent before the run waits for it.
 func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	var awaited []string
 	for _, signal := range runformat.Parse(run.Data).AwaitedSignals() {
@@ -182,7 +186,7 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 // maxTextBytes is package flow's limit for a name, a key or a reason.
 const maxTextBytes = 1024
 
-// validateText rejects a text that package flow would reject, so that a preview rejects it too.
+// validateText applies package flow's rules for a name, key or reason, so that a dry run rejects the same text as the real change would.
 func validateText(argument, text string) error {
 	if len(text) > maxTextBytes || mongox.TextProblem(text) != "" {
 		return usageErrorf("%s must be at most %d bytes of UTF-8", argument, maxTextBytes)
@@ -209,7 +213,7 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 			describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 				var stored runformat.State
-				_ = json.Unmarshal(run.Data, &stored) // the engine reports damage
+				_ = json.Unmarshal(run.Data, &stored) // if the snapshot is damaged, CancelWith reports that
 				if wait := x.explainWait(run); wait != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), wait)
 				}
@@ -232,7 +236,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 				}
 				return checkStoppable(ctx, x, run)
 			},
-			// A repeat still calls CancelWith, which keeps the signals that SignalWithStart has sent since from starting another run.
+			// Call CancelWith even if the run is already cancelled. A signal that SignalWithStart has sent since the first cancellation would
+			// otherwise start the run again when it ends.
 			perform: func(ctx context.Context, e *flow.Engine, id string) error {
 				return cmp.Or(e.CancelWith(ctx, id, *reason), repeats[id])
 			},
@@ -240,7 +245,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// explainCancellation returns "" unless a call of an unfinished run has received a cancellation.
+// explainCancellation says which call of an unfinished run has returned ErrCancelled, and what to do if the run does not end. It returns ""
+// if no call has.
 func (a *app) explainCancellation(id, status string, run *runformat.State) string {
 	if reason := run.ExplainCancellation(status); reason != "" {
 		return reason + "; if a step keeps failing, see `mongostore help resolve`; to stop the run without undoing its effects, use " +
@@ -266,7 +272,8 @@ func describeCancellation(hasQueued, hasDelayed, hasBegun bool) string {
 	return strings.Join(effects, ", or else ")
 }
 
-// checkStoppable is checkUnfinished for cancel and terminate. It points out that those reach further runs.
+// checkStoppable returns a skipError if a run cannot be cancelled or terminated because it has finished. Otherwise it warns of effects that
+// the user may not expect: a stopped schedule starts no more runs, and a stopped parent cancels its children.
 func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 	err := checkUnfinished(ctx, x, run)
 	if s := run.Summary; err == nil && runformat.IsSchedule(s.ID, s.DefinitionID) {

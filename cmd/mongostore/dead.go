@@ -46,7 +46,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		sortInDeliveryOrder(found.letters) // workers deliver one batch before the next is requeued
+		sortInDeliveryOrder(found.letters) // requeue in delivery order, or a worker could deliver a later event before an earlier one is requeued
 		c := a.changeDeadLetters(found.letters, store.requeue,
 			"not requeued (malformed, or changed by another process; "+a.suggest("discard")+" removes malformed ones)")
 		c.effectDescription = "be requeued, with the attempt count reset"
@@ -117,8 +117,8 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 	return store, found, nil
 }
 
-// changeDeadLetters plans to pass the letters to change, 100 at a time. ifSkipped completes the sentence
-// "3 dead letters were ...".
+// changeDeadLetters returns a plannedChange that calls change with 100 letters at a time. If some letters stay unchanged, the error says so
+// with ifSkipped, which completes the sentence "3 dead letters were ...".
 func (a *app) changeDeadLetters(
 	letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string,
 ) plannedChange {

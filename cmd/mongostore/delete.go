@@ -21,7 +21,8 @@ func deleteCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// rejectEntryIDs makes plan fail for the ID of an entry, which would otherwise select the whole execution.
+// rejectEntryIDs wraps plan so that it fails if the user passed the ID of an entry. Other subcommands take such an ID to mean the entry's
+// execution, so `delete outbox:order-7:4` would otherwise delete all of order-7.
 func rejectEntryIDs(ids []string, plan executionPlanner) executionPlanner {
 	named := make(map[string]bool, len(ids))
 	for _, id := range ids {
@@ -42,7 +43,8 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 	conflict := cannotChange(name+" has changed meanwhile, and was not deleted", "run the command again")
 	switch {
 	case x.engine == nil:
-	case s.Err != nil || runquery.ControlOf(x.engine).CheckSnapshot(s.ID, in.Data) != nil: // the engine can neither end nor delete it
+	case s.Err != nil || runquery.ControlOf(x.engine).CheckSnapshot(s.ID, in.Data) != nil:
+		// The engine cannot decode the run, so it can neither terminate nor delete it; delete the document through the store.
 		a.logf("%s is damaged, so no parent is notified, and its checkpoints stay for up to a week after flow.Options.Retention has passed", name)
 	case s.FinishedAt.IsZero():
 		if wait := x.explainWait(in); wait != "" {
@@ -53,7 +55,8 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 		return nil, cannotChange(name+" has yet to notify its parent", "see "+a.suggest("show", s.ID))
 	case admin.HasChildrenToCancel(in):
 		return nil, cannotChange(name+" has yet to cancel its children", "see "+a.suggest("show", s.ID))
-	case len(runformat.Parse(in.Data).Tickets) > 0: // the inspection does not show an interrupted step that may still be running
+	case len(runformat.Parse(in.Data).Tickets) > 0:
+		// The run has a ticket of a limit. Engine.Delete may refuse it even without a lease, because an interrupted step may still be running.
 		remove = x.engine.Delete
 		conflict = cannotChange(name+" keeps a slot of a limit until its running steps have returned or their lease has expired",
 			"run the command again later")

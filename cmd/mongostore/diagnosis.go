@@ -21,7 +21,7 @@ const (
 // serverDiagnosis says why the driver cannot use one server.
 type serverDiagnosis struct {
 	state, fix string
-	isTLS      bool // a certificate was rejected; that is the cause to report, even if other members answer
+	isTLS      bool // a certificate was rejected; this cause takes priority over those of other servers
 }
 
 // serverSelectionExitError explains why the driver could not select any server of the topology.
@@ -57,17 +57,18 @@ func diagnoseServer(s description.Server, servers description.Topology) serverDi
 	switch {
 	case errors.As(s.LastError, &dnsErr):
 		fix := "check the host name and DNS"
-		if servers.SetName != "" { // the driver replaces the given names by those in the replica set's configuration
+		if servers.SetName != "" { // the driver connects to the names in the replica set's configuration, not to those in the URI
 			fix += "; if the members' own names do not resolve here, as in Docker, add directConnection=true"
 		}
 		return serverDiagnosis{state: "cannot be resolved: " + dnsErr.Err, fix: fix}
-	case s.LastError != nil && !errors.Is(s.LastError, context.Canceled): // a cancelled check has no result
+	case s.LastError != nil && !errors.Is(s.LastError, context.Canceled): // a cancelled heartbeat says nothing about the server
 		return diagnoseConnectionError(s.LastError)
 	case s.Kind == description.ServerKindRSGhost:
 		return serverDiagnosis{state: "is not yet a member of a replica set", fix: "run rs.initiate() on it"}
 	case s.Kind != 0:
 		return serverDiagnosis{state: "is a " + s.Kind.String(), fix: addressFix}
-	case servers.Kind == description.TopologyKindSingle && servers.SetName != "": // the driver cannot tell these two cases apart
+	case servers.Kind == description.TopologyKindSingle && servers.SetName != "":
+		// For a direct connection, the driver reports both cases in the message alike.
 		return serverDiagnosis{state: "does not answer or is not a member of replica set " + servers.SetName, fix: "check replicaSet and the address in the connection string"}
 	}
 	return serverDiagnosis{state: "is not responding", fix: addressFix}

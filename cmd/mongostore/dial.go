@@ -8,8 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// closedError is the error of a connection that the server has closed. The server gives no reason if only it uses TLS,
-// only the client does, or a client certificate is missing. The driver reports these three cases alike.
+// closedError is the error of a connection that the server has closed. A server closes the connection without a reason in three cases: only
+// the server uses TLS, only the client does, or a client certificate is missing. The driver reports all three alike, so the fields record
+// what diagnoseConnectionError needs to tell them apart.
 type closedError struct {
 	error
 	usesTLS, hasAnswered bool
@@ -48,7 +49,7 @@ func (c *diagnosingConn) Write(p []byte) (int, error) {
 }
 
 func (c *diagnosingConn) wrapError(err error) error {
-	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) { // the driver recognizes a timeout by its type
+	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) { // do not wrap a timeout, which the driver recognizes by its type
 		return err
 	}
 	return &closedError{err, c.usesTLS, c.hasAnswered.Load()}

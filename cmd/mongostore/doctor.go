@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
-// doctorCheck passes if it reports no finding and returns no error. A check that has examined nothing must
-// therefore call skipCheck or return errNotApplicable.
+// doctorCheck is one check of doctor. It is reported as "ok" if it adds no finding and returns no error. A check that could not examine
+// anything must therefore call skipCheck or return errNotApplicable, or doctor would report a false "ok".
 type doctorCheck func(context.Context, *checkup) error
 
 // checkScope says whether a check is repeated for each queue.
@@ -74,10 +74,12 @@ func routerOnly(check doctorCheck) doctorCheck {
 // checkup is the state of the doctor subcommand while it runs its checks.
 type checkup struct {
 	*app
-	database            *mongo.Database
-	collections         map[string]*mongo.CollectionSpecification // by name
-	knowsOnlyNames      bool                                      // listing is forbidden, so collections has only readable names, no options
-	forbidden           map[string]bool                           // collections that the user cannot read; they might not exist
+	database    *mongo.Database
+	collections map[string]*mongo.CollectionSpecification // by name
+	// knowsOnlyNames is true if the user may not list collections. The field collections then has only the readable ones, without their
+	// options.
+	knowsOnlyNames      bool
+	forbidden           map[string]bool // collections that the user cannot read; they might not exist
 	settings            *storedSettings
 	settingsErr         error       // the cause if the settings could not be read
 	limits              *limits.Set // nil unless the selected queue has limits
@@ -85,8 +87,8 @@ type checkup struct {
 	isRouter            bool
 	isSecondary         bool
 	cluster             *shardkey.Cluster // nil unless the server is a router and the user may read its catalog
-	queues              []*checkup        // nil if a flag selects one part
-	queueNames          []string          // also those that -outbox leaves unchecked
+	queues              []*checkup        // one for each queue; nil if -flow, -queue or -outbox is set
+	queueNames          []string          // all queues that were found, even if -outbox leaves them unchecked
 	currentCheckName    string
 	currentQueue        *string // nil unless the current check concerns a queue
 	findings            []finding
@@ -182,7 +184,9 @@ func (x *checkup) runCheck(ctx context.Context, name string, check doctorCheck) 
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case errors.Is(err, errNotApplicable):
-	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks: // if doctor stops here, it must not exit with 0
+	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks:
+		// A missing privilege is only a note, unless it also stops the remaining checks. Then the next case reports a problem, so that doctor
+		// does not exit with 0.
 		x.skipCheck(x.toExitError(err).problem, readRoleAdvice)
 	case err != nil:
 		f := x.toExitError(err)
@@ -231,7 +235,7 @@ func (x *checkup) printFindings(level severity, label string) {
 	}
 }
 
-// mergeEqualFindings lists the checks that were skipped for the same reason in one finding.
+// mergeEqualFindings merges the findings of checks that were skipped for the same reason, so that the reason is printed once.
 func mergeEqualFindings(findings []finding) (merged []finding) {
 	for _, f := range findings {
 		i := slices.IndexFunc(merged, func(m finding) bool {
@@ -246,7 +250,7 @@ func mergeEqualFindings(findings []finding) (merged []finding) {
 	return merged
 }
 
-// printPassedChecks prints a line for each queue that checkQueues has checked, after one for all other checks.
+// printPassedChecks prints the names of the checks that passed: one line for the server and the stores, and then one line for each queue.
 func (x *checkup) printPassedChecks() {
 	var suffixes []string
 	names := map[string][]string{}

@@ -12,7 +12,8 @@ import (
 
 const grantAdvice = "grant the privileges in docs/reference.md#privileges"
 
-// checkDatabaseHasStore lists the collections, and skips the remaining checks if the user sees no store.
+// checkDatabaseHasStore lists the collections and queues for the later checks. It reports a problem if it finds no store that the user may
+// read.
 func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 	x.findLimits(ctx)
 	if err := x.readCollections(ctx); err != nil {
@@ -98,12 +99,12 @@ func (x *checkup) hasExecutionsCollection() bool {
 	return x.collections[x.names.executions] != nil
 }
 
-// hasOutbox reports whether there is an outbox to check. A queue is checked on its own.
+// hasOutbox reports whether there is an outbox to check. It is false if a queue is selected, because doctor then checks only that queue.
 func (x *checkup) hasOutbox() bool {
 	return !x.useFlow && x.collections[x.names.deliveries] != nil
 }
 
-// seesNoStore reports whether the user may not read the selected store, and no other store takes its place.
+// seesNoStore reports whether the user may not read the selected store, and there is no outbox or queue to check instead.
 func (x *checkup) seesNoStore() bool {
 	return x.forbidden[x.selectedCollection()] && !x.hasOutbox() && len(x.queues) == 0
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// findLimits sets x.limits if the selected queue has limits. It leaves errors to the checks "rights" and "limits".
+// findLimits sets x.limits if the selected queue has limits. It ignores errors, because the checks "rights" and "limits" report them later.
 func (x *checkup) findLimits(ctx context.Context) {
 	if !x.useFlow {
 		return
@@ -17,7 +17,8 @@ func (x *checkup) findLimits(ctx context.Context) {
 	}
 }
 
-// checkLimits applies only to a queue that has limits, or runs that wait for one.
+// checkLimits reports the problems of the selected queue's limits, such as damage and long waits. It is left out if the queue has no limits
+// and no run waits for one.
 func checkLimits(ctx context.Context, x *checkup) error {
 	if !x.useFlow || !x.hasExecutionsCollection() {
 		return errNotApplicable
@@ -36,10 +37,11 @@ func checkLimits(ctx context.Context, x *checkup) error {
 		x.noteUnchecked("only some of the many runs that wait for limit "+shellQuoteID(name)+" were checked", "run "+x.suggestForLimit(name))
 	}
 	switch isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized); {
-	case isForbidden && d.HasLimits: // exit code 0 would imply that they are healthy
+	case isForbidden && d.HasLimits: // report a problem; with only a note, doctor would exit with 0 although it has not checked the limits
 		x.addFinding(severityBad, "cannot read the limits of this queue: "+x.toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
 		return nil
-	case isForbidden, err == nil && !d.HasLimits && len(d.Findings) == 0: // the check "rights" reports the former
+	case isForbidden, err == nil && !d.HasLimits && len(d.Findings) == 0:
+		// The queue has no known limits; the check "rights" reports any missing privilege.
 		return errNotApplicable
 	}
 	return err

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
-// Unless a flag selects one part, doctor repeats some checks for each queue. Their names get queueCheckPrefix there, because a
-// script that selects the check "work" expects the execution store.
+// queueCheckPrefix begins the names of the checks that doctor repeats for each queue if no flag selects a store. Without it, a script that
+// reads the check "work" would get the findings of all queues mixed with those of the execution store.
 
 const queueCheckPrefix = "queue-"
 
@@ -30,7 +30,9 @@ func (x *checkup) findQueues(ctx context.Context) (err error) {
 	if x.cluster == nil || len(x.queues) == 0 {
 		return nil
 	}
-	var names []string // the checks "majority" and "reads" must also reach the shards that hold only runs
+	// Read the sharding catalog again with the queues' collections. Otherwise the checks "majority" and "reads" would miss a shard that holds
+	// only runs.
+	var names []string
 	for _, part := range append([]*checkup{x}, x.queues...) {
 		for _, c := range part.shardableCollections() {
 			names = append(names, c.name)
@@ -70,7 +72,7 @@ func noteUncheckedQueues(_ context.Context, x *checkup) error {
 	return nil
 }
 
-// probedCollection returns the collection on which the checks of the server try reads and writes.
+// probedCollection returns the collection to which the checks "majority" and "reads" send their test commands.
 func (x *checkup) probedCollection() string {
 	if required := x.requiredCollections(); len(required) > 0 {
 		return required[0]
@@ -78,7 +80,7 @@ func (x *checkup) probedCollection() string {
 	return x.queues[0].names.executions
 }
 
-// queueSuffix names the queue in the text output of a finding that checkQueues has added.
+// queueSuffix returns the queue's name in parentheses, for the text output. It returns "" unless the check was repeated for each queue.
 func (f finding) queueSuffix() string {
 	if f.Queue == nil || !strings.HasPrefix(f.Check, queueCheckPrefix) {
 		return ""

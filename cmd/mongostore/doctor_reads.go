@@ -14,15 +14,16 @@ import (
 	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
-// maxLinearizableReadDelay is half of MongoDB's default journalCommitInterval.
+// maxLinearizableReadDelay is the longest delay that doctor accepts. It is half of MongoDB's default journalCommitInterval, so that a read
+// that waits for the next flush of the journal clearly exceeds it.
 const maxLinearizableReadDelay = 50 * time.Millisecond
 
 const journalIntervalAdvice = "if the shard has one member, start it with --journalCommitInterval 10 " +
 	"(storage.journal.commitIntervalMs); otherwise check the latency between its members"
 
-// checkLinearizableReads finds shards on which loads are slow. On an idle shard of one member, a linearizable read waits
-// for the periodic flush of the journal. The check times such reads, because reading the setting needs a cluster
-// privilege. It reports only notes, because slow reads break no guarantee.
+// checkLinearizableReads finds shards on which Store.Load is slow. On an idle shard whose replica set has one member, a linearizable read
+// waits for the periodic flush of the journal. The check times such reads instead of reading the server's flush interval, which would need
+// a cluster privilege. It reports only notes, because slow reads break no guarantee.
 func checkLinearizableReads(ctx context.Context, x *checkup) error {
 	probes := []shardkey.Probe{{Collection: x.probedCollection(), Filter: matchNothingOnAllShards}}
 	if x.cluster != nil && len(x.cluster.Probes) > 0 {
@@ -60,8 +61,8 @@ func (x *checkup) measureLinearizableReadDelay(ctx context.Context, p shardkey.P
 	return linearizable - local, err
 }
 
-// timeFastestRead ignores its first read, which may begin just before a flush of the journal. Each later one begins
-// just after a flush, and so waits for the whole interval.
+// timeFastestRead returns the shortest time of several reads. It ignores the first read, which may happen to begin just before a flush of
+// the journal, and would then hide the delay. Each later read begins just after a flush, and so waits for the whole interval.
 func (x *checkup) timeFastestRead(ctx context.Context, p shardkey.Probe, level *readconcern.ReadConcern) (time.Duration, error) {
 	const reads = 4
 	coll := x.database.Collection(p.Collection, options.Collection().SetReadPreference(readpref.Primary()).SetReadConcern(level))

@@ -10,7 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// reportFailingRuns reports the runs that flow.Stats counts as failing: the blocked ones, and the others.
+// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for strict runs that differ from the
+// deployed code, for other runs that a bug blocks, and for runs whose step keeps failing.
 func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend) error {
 	var blocked, failing failureGroup
 	byDifference := map[string]*failureGroup{}
@@ -40,7 +41,8 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	return nil
 }
 
-// reportDifferences adds a finding for each of the differences that block the most strict runs, and one that counts the rest.
+// reportDifferences reports the strict runs that are blocked because the deployed code differs from what they have stored. groups has the
+// runs for each such difference. The five largest groups get a finding each, and one more finding counts the rest.
 func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	const maxShown = 5
 	keys := slices.Sorted(maps.Keys(groups))
@@ -54,7 +56,7 @@ func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	}
 }
 
-// reportBlockedRuns completes fix with the commands that retry or end the runs.
+// reportBlockedRuns adds a finding for g. fix is the start of the advice, and the function appends the commands that retry or end the runs.
 func (x *checkup) reportBlockedRuns(g *failureGroup, fix string) {
 	if fix += g.suggestRetry(x.app); !g.example.IsSchedule() {
 		fix += ", or end a run without undoing its effects, as in " + x.suggest("terminate -yes", g.example.ID)
@@ -65,7 +67,7 @@ func (x *checkup) reportBlockedRuns(g *failureGroup, fix string) {
 // failureGroup summarizes failing runs.
 type failureGroup struct {
 	count   int
-	example runquery.Row // the first run, unless that is a schedule and a later one is not
+	example runquery.Row // the run to name in the finding; a schedule only if the group has nothing else
 	causes  causeCounts
 }
 
@@ -82,7 +84,8 @@ func (g *failureGroup) add(row runquery.Row) {
 	}
 }
 
-// suggestRetry names a single run, because -all also ends the backoffs of the other runs in the queue.
+// suggestRetry returns the command that retries the group. For a group of one run it names that run, because -all would also end the
+// backoffs of all other runs in the queue.
 func (g *failureGroup) suggestRetry(a *app) string {
 	if g.count == 1 {
 		return a.suggest("retry -yes", g.example.ID)
@@ -101,14 +104,14 @@ func (g *failureGroup) describe(a *app) string {
 	return " (" + example + "); the error is: " + causes[0].Cause
 }
 
-// summarizeError leaves out the stack of a panic, and the rest of a long text.
+// summarizeError returns the first line of an error, truncated. That leaves out the stack trace of a panic.
 func summarizeError(text string) string {
 	const maxRunes = 200
 	line, _, _ := strings.Cut(strings.TrimSpace(text), "\n")
 	return truncate(line, maxRunes)
 }
 
-// checkSchedules applies only to a queue that has schedules.
+// checkSchedules reports the schedules that start no runs. It is left out if the queue has no schedules.
 func checkSchedules(ctx context.Context, x *checkup) error {
 	if !x.useFlow || !x.hasExecutionsCollection() {
 		return errNotApplicable
@@ -129,7 +132,8 @@ func checkSchedules(ctx context.Context, x *checkup) error {
 	return err
 }
 
-// noteMissingRunIndexes reports no problem, because runs execute without those indexes, and earlier releases do not create them.
+// noteMissingRunIndexes adds a note if the indexes for monitoring runs are missing. That does not count as a problem, because runs execute
+// without those indexes, and earlier releases do not create them.
 func (x *checkup) noteMissingRunIndexes(ctx context.Context) error {
 	runs, err := x.newExecutionBackend(ctx)
 	if err != nil {

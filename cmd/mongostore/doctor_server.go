@@ -31,7 +31,8 @@ func checkPrimaryReachable(ctx context.Context, x *checkup) error {
 	return x.checkMemberIsPrimary(ctx)
 }
 
-// checkMemberIsPrimary is needed because a direct connection ignores the read preference.
+// checkMemberIsPrimary reports a problem if the server is not the primary. A successful ping does not rule that out, because with
+// directConnection=true the driver ignores the read preference.
 func (x *checkup) checkMemberIsPrimary(ctx context.Context) error {
 	reply, err := x.runAdminCommand(ctx, "hello")
 	if err != nil {
@@ -118,7 +119,7 @@ func checkPrivileges(ctx context.Context, x *checkup) error {
 	x.skipRemainingChecks = x.seesNoStore()
 	user, err := x.readLogin(ctx)
 	if err != nil || len(user.Users) == 0 {
-		return err // the previous check has seen a store without a login, so the server allows everything
+		return err // no user is logged in, yet the previous check could see a store, so the server has no access control
 	}
 	var lacking []string
 	canRead, canWrite := true, false
@@ -162,7 +163,7 @@ const probeTimeout = 5 * time.Second
 
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.
 func checkMajorityWrites(ctx context.Context, x *checkup) error {
-	if x.isSecondary { // the check "server" reports that
+	if x.isSecondary { // the check "server" has already reported that this member rejects writes
 		return errNotApplicable
 	}
 	check := checkMajorityOfReplicaSet
@@ -203,7 +204,7 @@ func checkMajorityOfReplicaSet(ctx context.Context, x *checkup) error {
 func (x *checkup) unreachableMembers(ctx context.Context) (names []string) {
 	status, err := x.runAdminCommand(ctx, "replSetGetStatus")
 	if err != nil {
-		return nil // a missing privilege, or not a replica set; the write decides the check
+		return nil // the user lacks the privilege, or the server is a standalone; the caller's test write still works
 	}
 	for _, m := range rawbson.ArrayValues(status.Lookup("members")) {
 		member, _ := m.DocumentOK()

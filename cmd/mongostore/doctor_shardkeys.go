@@ -69,7 +69,8 @@ func checkShardKeys(_ context.Context, x *checkup) error {
 	return nil
 }
 
-// checkSeqBlock uses the settings that checkApplicationSettings has read. A queue always has a SeqBlock.
+// checkSeqBlock adds a note if the executions are sharded but the application has not set Config.SeqBlock. It must run after
+// checkApplicationSettings, which reads x.settings. It leaves out queues, which always have a SeqBlock.
 func checkSeqBlock(_ context.Context, x *checkup) error {
 	switch {
 	case x.useFlow, x.cluster != nil && x.cluster.Keys[x.names.executions] == nil:
@@ -112,7 +113,8 @@ func checkDistribution(ctx context.Context, x *checkup) error {
 // shardCounts holds a collection's number of documents by shard.
 type shardCounts map[string]int64
 
-// countByShard reads the shards' statistics, so it scans nothing, and includes orphaned documents.
+// countByShard returns a collection's number of documents on each shard. It uses $collStats to avoid a scan, so the counts include orphaned
+// documents that a chunk migration has left behind.
 func (x *checkup) countByShard(ctx context.Context, collection string) (shardCounts, error) {
 	cursor, err := x.database.Collection(collection).Aggregate(ctx, bson.A{bson.M{"$collStats": bson.M{"count": bson.M{}}}})
 	if err != nil {
@@ -133,7 +135,8 @@ func (x *checkup) countByShard(ctx context.Context, collection string) (shardCou
 	return counts, err
 }
 
-// isSkewed reports whether one of several shards has over 90% of the documents. With few documents, that may be chance.
+// isSkewed reports whether one of several shards has over 90% of the documents. It is false for a small collection, where that may be
+// chance.
 func (c shardCounts) isSkewed() bool {
 	const minDocuments = 100
 	var total, largest int64

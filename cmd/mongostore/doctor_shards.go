@@ -19,16 +19,17 @@ import (
 
 const catalogAdvice = "connect as a user who also has the read role on the config database"
 
-// checkShardsAvailable asks all shards, and skips the remaining checks if one does not answer. It asks through
-// the router, because the shards may not accept this machine or this user.
+// checkShardsAvailable sends a query to each shard, and skips the remaining checks if a shard does not answer. The queries go through the
+// router, because the shards may not accept direct connections from this machine or this user.
 func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	if err := x.readCluster(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	// dbStats also reaches the primaries of the shards that have no probe. From MongoDB 7.0, a router reports every shard's error in
-	// dbStats as OperationFailed. listDatabases keeps the code, so it shows whether such a failure is an outage.
+	// A shard that holds no data of the stores has no probe, so also send dbStats, which reaches every shard. From MongoDB 7.0, a router
+	// reports any shard's error in dbStats as OperationFailed, which hides whether the shard is down. listDatabases keeps the shard's error
+	// code, so its result decides that case.
 	listNames := bson.D{{Key: "listDatabases", Value: 1}, {Key: "nameOnly", Value: true}}
 	stats, list := make(chan error, 1), make(chan error, 1)
 	go func() { stats <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
@@ -80,7 +81,7 @@ func (x *checkup) reportUnavailable(shard string) {
 		"start or resume its members, and check that it has a primary that the routers can reach; sh.status() lists the members")
 }
 
-// describeUnprobedShard names an unavailable shard as exactly as possible, given that all probes were answered.
+// describeUnprobedShard names the candidates for an unavailable shard when every probe was answered. They are the shards without a probe.
 func (x *checkup) describeUnprobedShard() string {
 	var candidates []string
 	if x.cluster != nil {
@@ -122,7 +123,8 @@ func isShardUnavailable(err error) bool {
 	return mongo.IsTimeout(err) || mongox.HasCode(err, unavailableCodes...)
 }
 
-// matchNothingOnAllShards reaches all shards if the key is hashed, because it is a range. No ID is a boolean.
+// matchNothingOnAllShards is a filter that matches no document, because no _id is a boolean. It is a range, so with a hashed shard key the
+// router must send it to all shards.
 var matchNothingOnAllShards = bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: false}, {Key: "$lte", Value: true}}}}
 
 // checkMajorityOfEachShard sends a no-op update to each shard, because each has its own majority.

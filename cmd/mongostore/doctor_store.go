@@ -32,7 +32,7 @@ func (x *checkup) checkRequiredSetup(ctx context.Context) error {
 		return x.checkCollections(ctx, x.names.executions, x.names.notifications, indexes.Executions, others...)
 	}
 	err := x.checkCollections(ctx, x.names.executions, x.names.notifications, slices.Concat(indexes.Executions, indexes.Tickets), others...)
-	if err != nil || x.forbidden[x.names.limits] { // the checks "rights" and "limits" report that
+	if err != nil || x.forbidden[x.names.limits] { // the checks "rights" and "limits" report unreadable limits
 		return err
 	}
 	return x.checkCollections(ctx, x.names.limits, x.names.limitNotifications, indexes.Limits)
@@ -79,7 +79,8 @@ func (x *checkup) checkCollections(ctx context.Context, main, notifications stri
 	return nil
 }
 
-// inspectIndexes finds only the missing indexes if the user may not list them. It notes what that leaves unchecked.
+// inspectIndexes compares the indexes of coll with specs. If the user lacks the listIndexes privilege, it can find missing indexes but not
+// wrong options, and it adds a note that says so.
 func (x *checkup) inspectIndexes(ctx context.Context, coll *mongo.Collection, specs []indexes.Spec) (indexes.State, error) {
 	state, err := indexes.Inspect(ctx, coll, specs)
 	isForbidden := mongox.HasCode(err, mongox.CodeUnauthorized)
@@ -131,7 +132,8 @@ func (x *checkup) repairAllCommand() string {
 	return "`mongostore " + x.withQueue("repair") + " -all -yes`"
 }
 
-// dropIndexAdvice leaves it to the operator to drop a conflicting index, because something else may need it.
+// dropIndexAdvice returns the mongosh command that drops a conflicting index. The program never drops the index itself, because the
+// application's own queries may need it.
 func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
 	return fmt.Sprintf("db.getCollection(%q).dropIndex(%q)", collection, strings.TrimPrefix(wrong.Name, collection+"."))
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// Workers do not store which definitions or handlers they serve, so this file infers it from their leases. If no
-// worker holds any work of an overdue kind, adding more of the same workers will not help.
+// This file finds overdue work that no worker serves, for example because no relay lists its definition. Adding more of the same workers
+// would not help there. Workers do not store which definitions or handlers they serve, so doctor infers it: a definition or handler counts
+// as unserved if it has overdue work, and none of its work is leased.
 
 // maxWorkGroups limits the definitions or handlers that doctor compares.
 const maxWorkGroups = 200
@@ -27,8 +28,8 @@ type workGroup struct {
 	Overdue int    `bson:"overdue"`
 }
 
-// workSplit divides a store's work by the name with which its workers select it. The zero value stands for
-// workers that take any work.
+// workSplit is a store's pending work, grouped by definition for relays or by handler for buses. The zero value has no groups, and is used
+// if every worker takes any work.
 type workSplit struct {
 	groups                   []workGroup
 	storedNames              []string // all names in the store, even those without pending work
@@ -39,7 +40,7 @@ type workSplitReader func(context.Context) (workSplit, error)
 
 func (x *checkup) splitByDefinition(ctx context.Context, store *executionBackend) (workSplit, error) {
 	coll := x.database.Collection(x.names.executions)
-	// Relays cannot select definitions without this index.
+	// Without this index, no relay can be restricted to some definitions, so there is nothing to group.
 	if has, err := hasIndexWithKeys(ctx, coll, indexes.Spec{Keys: document.DefinitionDueIndex, PartialField: "due_at"}); !has {
 		return workSplit{}, err
 	}
@@ -63,7 +64,8 @@ func (x *checkup) splitByHandler(ctx context.Context, store *outboxBackend) (spl
 	if split.storedNames, err = store.Handlers(ctx, "", maxWorkGroups); err != nil {
 		return split, err
 	}
-	active := bson.M{"handler": bson.M{"$gte": bson.MinKey{}}, "due_at": bson.M{"$exists": true}} // the first condition selects the index
+	// The condition on handler is always true, but makes the server use the index that starts with that field.
+	active := bson.M{"handler": bson.M{"$gte": bson.MinKey{}}, "due_at": bson.M{"$exists": true}}
 	isLeased := allOf(bson.M{"$eq": bson.A{"$status", "processing"}}, bson.M{"$gt": bson.A{"$due_at", x.now()}})
 	isOverdue := bson.M{"$lte": bson.A{"$due_at", x.now().Add(-admin.OverdueAfter)}}
 	split.groups, err = readWorkGroups(ctx, store.deliveriesColl, active, "$handler", isLeased, isOverdue)
@@ -107,7 +109,8 @@ func (s workSplit) hasServedBacklog() bool {
 	return slices.ContainsFunc(s.groups, func(g workGroup) bool { return g.Overdue > 0 && g.Leased > 0 })
 }
 
-// describe names the unserved groups. It also points out the first similar name that is not unserved.
+// describe names the unserved definitions or handlers. If the store also has a similar name, it points that out, because the cause may be a
+// typo.
 func (s workSplit) describe(unserved []string) string {
 	quoted, hint := make([]string, len(unserved)), ""
 	others := slices.DeleteFunc(slices.Clone(s.storedNames), func(name string) bool { return slices.Contains(unserved, name) })

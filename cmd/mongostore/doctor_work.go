@@ -46,7 +46,8 @@ func checkOutboxBacklog(ctx context.Context, x *checkup) error {
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
 func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit workSplitReader, hints backlogHints) error {
 	s, err := store.readStats(ctx)
-	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the store exists, so exit code 0 would imply that its work is healthy
+	// A missing privilege counts as a problem here. With only a note, doctor would exit with 0 although it has not checked the work.
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		x.addFinding(severityBad, "cannot read the work of this store: "+x.toExitError(err).problem, readRoleAdvice+", or "+grantAdvice)
 		return nil
 	}

@@ -14,8 +14,8 @@ const (
 	maxDuration = time.Duration(math.MaxInt64) // about 292 years
 )
 
-// These errors follow the name of a flag in a message. They do not quote the input, which may
-// be a connection string.
+// Each of these errors completes a message that begins with the name of a flag. They do not repeat the input, which may be a misplaced
+// connection string with a password.
 var (
 	errDurationSyntax   = errors.New("must be a duration such as 30d, 12h, 2w or 1d12h")
 	errDurationUnit     = errors.New("needs a unit after each number, such as 30d, 12h or 90s")
@@ -104,7 +104,7 @@ func parseDurationTerm(number, unitName string) (time.Duration, error) {
 			continue
 		}
 		symbol, factor := unit.symbol, time.Duration(1)
-		if unit.length > time.Hour { // the largest unit of package time
+		if unit.length > time.Hour { // time.ParseDuration has no unit above hours
 			symbol, factor = "h", unit.length/time.Hour
 		}
 		d, err := time.ParseDuration(number + symbol)

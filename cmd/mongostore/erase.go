@@ -75,7 +75,7 @@ func (a *app) printErasedRuns(runs []flow.RunRef) (count int, err error) {
 
 func (x *executionBackend) erase(ctx context.Context, id string) error {
 	err := x.engine.Erase(ctx, id)
-	if err == nil || errors.Is(err, mongostore.ErrNotFound) { // the run was a descendant of an earlier argument
+	if err == nil || errors.Is(err, mongostore.ErrNotFound) { // the run may have been erased as a descendant of an earlier argument
 		return nil
 	}
 	x.app.logf("%s may be partly erased; repeat the command", x.app.nameItem(id))

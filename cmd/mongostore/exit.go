@@ -60,7 +60,8 @@ func (a *app) reportError(err error) int {
 // uriPattern matches connection strings, which are redacted because they may contain a password.
 var uriPattern = regexp.MustCompile(`(?i)mongodb(\+srv)?:/*[^\s"]*`)
 
-// closingQuotesPattern matches the end of a quoted ID. Without it, the quotes of a suggested command would not pair up.
+// closingQuotesPattern matches the closing quotes and punctuation at the end of a match of uriPattern, and redactURIs keeps them. Otherwise
+// redacting a quoted ID such as 'mongodb://host?x' would leave a suggested command with an unclosed quote.
 var closingQuotesPattern = regexp.MustCompile("'+[)`,.:;]*$")
 
 func redactURIs(text string) string {

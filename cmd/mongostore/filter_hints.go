@@ -15,8 +15,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Filters match exactly, because stored text may have any form. The hints in this file say on stderr which filter
-// matched nothing, and what the user may have meant. They never change the result, and are left out on any error.
+// Filters match exactly, so `list -status failed` does not find the status FAILED. The hints in this file say on stderr which filter
+// matched nothing, and what the user may have meant. They never change the result. If a query for a hint fails, the hint is left out.
 
 const maxHintSamples = 1000 // rows read to find a label, an event type or a cause
 
@@ -52,7 +52,7 @@ func (a *app) explainFailure(ctx context.Context, err error) error {
 	return err
 }
 
-// hintAmong reports that no item has value. It names the nearest of the stored values, or else the first few.
+// hintAmong prints that no item has value. It suggests the most similar of the stored values, or lists the first few if none is similar.
 func (a *app) hintAmong(problem, value string, stored []string) {
 	const maxListed = 10
 	hint := didYouMean(nearestName(value, stored))
@@ -69,7 +69,8 @@ func (a *app) hintAmong(problem, value string, stored []string) {
 	a.logf("%s %s%s", problem, shellQuoteID(value), hint)
 }
 
-// hintByProbing replaces hintAmong if there are too many values to list. If value does not exist, it tries other spellings.
+// hintByProbing is like hintAmong for fields with too many values to list, such as IDs. If value does not exist, it tries the value without
+// pasted quotes and spaces, in lower case and in upper case, and suggests the first that exists.
 func (a *app) hintByProbing(problem, value string, exists func(string) (bool, error)) {
 	if value == "" {
 		return
@@ -219,7 +220,7 @@ func (d *outboxBackend) explainFilters(ctx context.Context, foundNothing bool) {
 		return d.HasMatch(ctx, outbox.ListOptions{Key: key})
 	})
 	if name := a.line.filter("type"); name != "" {
-		var types []string // only of a sample, because the type has no index
+		var types []string // read from a sample of the deliveries, because the type has no index
 		for _, e := range sample(d.listEntries(ctx, outbox.ListOptions{Handler: a.line.filter("handler")})) {
 			types = append(types, e.Type)
 		}

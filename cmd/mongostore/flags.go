@@ -13,21 +13,22 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// commandLine parses the flags and arguments of the program. It accepts the syntax of package flag, with flags
-// anywhere before "--". Unlike that package, it drops no filter silently, and its errors never quote a value,
-// which may be a connection string.
+// commandLine parses the flags and arguments of the program. It accepts the syntax of package flag, with three differences. Flags may
+// follow arguments, up to "--". Two different values for one filter are an error, where package flag would silently drop the first. Errors
+// never repeat a value, which may be a connection string with a password.
 type commandLine struct {
 	cmd   *subcommand // nil while the flags before the subcommand are parsed
 	flags *flag.FlagSet
 
-	args         []string
-	stdinIndex   []int             // the positions in args of each "-" before "--"
-	given        map[string]string // the last value of each flag
-	queryFlags   string            // the flags that a suggestion for another store repeats, quoted and each after a space
-	hasSeparator bool              // "--" precedes some of args
+	args       []string
+	stdinIndex []int             // the positions in args of each "-" before "--"
+	given      map[string]string // the last value of each flag
+	// The given flags, quoted and each after a space, to repeat in a command that is suggested for another queue.
+	queryFlags   string
+	hasSeparator bool // "--" precedes some of args
 
-	// suspicion is a likely typing error in input that is nevertheless valid. It is reported only if the
-	// command fails or finds nothing, because stored text may look the same.
+	// suspicion describes a likely typing error in valid input, such as typographic quotes around an ID. It is reported only if the command
+	// fails or finds nothing, because a stored ID may really look like that.
 	suspicion string
 }
 
@@ -53,8 +54,8 @@ func isBoolFlag(f *flag.Flag) bool {
 	return ok && b.IsBoolFlag()
 }
 
-// isFilter reports whether f is a flag of a subcommand and has no default, like -status. Other flags are
-// settings, which a script may override by repeating them.
+// isFilter reports whether f is a flag of a subcommand that has no default, like -status. Such a flag must not get two different values,
+// unless it is repeatable. Other flags are settings, which a script may override by repeating them.
 func isFilter(f *flag.Flag) bool {
 	return f.DefValue == "" && !slices.Contains(globalFlagNames, f.Name)
 }
@@ -91,8 +92,9 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 	return nil, nil
 }
 
-// applySecondWord returns the subcommand whose name is that of cmd followed by the first argument, such as "limits set", and
-// the other words. If there is none, or "--" comes first, it returns its input. c.flags must hold the global flags.
+// applySecondWord handles subcommands of two words. If cmd is "limits" and the first argument in words is "set", it returns the subcommand
+// "limits set", and words without that argument. If there is no such subcommand, or "--" comes first, it returns its input. c.flags must
+// hold the global flags, so that the value of a flag is not taken for the argument.
 func (c *commandLine) applySecondWord(cmd *subcommand, words []string) (*subcommand, []string) {
 	for i := 0; i < len(words) && words[i] != "--"; i++ {
 		if !strings.HasPrefix(words[i], "-") {
@@ -191,7 +193,8 @@ func normalizeValue(current any, text string) (string, error) {
 	return text, nil
 }
 
-// checkWordAfterBool handles "-yes false", which sets -yes and has the argument "false".
+// checkWordAfterBool catches a mistake such as "-yes false". A Boolean flag takes no separate value, so that would set -yes and pass
+// "false" as an ID. It is an error if the subcommand changes data, and otherwise only a suspicion.
 func (c *commandLine) checkWordAfterBool(name, word string) error {
 	isWord := isBoolWord(word)
 	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"

@@ -15,7 +15,7 @@ func (a *app) withStore(args string) string {
 	return a.withQueue(args)
 }
 
-// withQueue is withStore for the selected queue, or else the execution store.
+// withQueue adds the flags that select the current queue, or the execution store if no queue is selected. It ignores -outbox.
 func (a *app) withQueue(args string) string {
 	args += a.givenFlags("db", "prefix")
 	if a.useFlow {
@@ -33,7 +33,7 @@ func (a *app) givenFlags(names ...string) (flags string) {
 	for _, name := range names {
 		if value, given := a.line.given[name]; given {
 			if name == "db" {
-				value = a.dbName // most commands that change data reject an empty -db
+				value = a.dbName // print the resolved name, because most commands that change data would reject an empty -db
 			}
 			flags += " -" + name + " " + shellQuoteID(value)
 		}

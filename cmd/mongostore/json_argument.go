@@ -13,7 +13,8 @@ import (
 // maxStdinJSONBytes is MongoDB's limit for a document, so a larger value could not be stored.
 const maxStdinJSONBytes = 16 << 20
 
-// parseOptionalJSON returns the first argument, or null if there is none. "-" is no JSON value, so it means standard input even after "--".
+// parseOptionalJSON validates and returns the JSON in args[0], or null if args is empty. If the argument is "-", it reads the JSON from
+// standard input. That holds even after "--", because "-" is not valid JSON and so can mean nothing else.
 func (a *app) parseOptionalJSON(ctx context.Context, args []string) (_ json.RawMessage, err error) {
 	text := append(args, "null")[0]
 	if text == "-" {
@@ -42,7 +43,7 @@ func (a *app) readStdinJSON(ctx context.Context) (string, error) {
 		return "", usageErrorf("the JSON on standard input must have at most %d MiB", maxStdinJSONBytes>>20)
 	}
 	text, err := decodeText(data)
-	if err == nil && trimBlank(text) == "" { // the program that writes to the pipe has probably failed, so null is no safe default
+	if err == nil && trimBlank(text) == "" { // the program that writes to the pipe has probably failed, so do not default to null
 		return "", usageErrorf("standard input has no JSON")
 	}
 	return strings.TrimPrefix(text, "\ufeff"), err
@@ -56,7 +57,8 @@ func findJSONError(text string) (offset int, reason string) {
 			return i, "invalid UTF-8"
 		}
 	}
-	// Without the space, an early end would have the same offset as an invalid last character.
+	// The added space makes truncated JSON fail at an offset beyond the text. Otherwise its error would have the same offset as the error for
+	// an invalid last character.
 	var syntaxErr *json.SyntaxError
 	if !errors.As(json.Unmarshal([]byte(text+" "), new(json.RawMessage)), &syntaxErr) {
 		return 0, ""

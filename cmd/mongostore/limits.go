@@ -56,7 +56,7 @@ func (a *app) showLimit(ctx context.Context, set *limits.Set, name string) error
 
 const storeLimitsAdvice = "an engine stores those in its Options.Limits when it runs"
 
-// openLimits opens the limits of the selected queue. It first rejects the names that no limit can have.
+// openLimits opens the limits of the selected queue. It first returns a usage error if one of names is not a valid name for a limit.
 func (a *app) openLimits(ctx context.Context, names ...string) (*limits.Set, error) {
 	for _, name := range names {
 		if name == "" || limits.NameProblem(name) != "" {
@@ -82,7 +82,8 @@ func existingLimits(ctx context.Context, runs *mongostore.Store) (*limits.Set, e
 	return set, nil
 }
 
-// isForbiddenAndUnused reports whether err only shows that the role of a queue without limits leaves out their collections.
+// isForbiddenAndUnused reports whether err is a missing privilege that can be ignored, because the queue has no limits. The database role
+// of such a queue need not cover the collections of limits.
 func isForbiddenAndUnused(ctx context.Context, set *limits.Set, err error) bool {
 	if !mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return false
@@ -110,7 +111,8 @@ func limitNames(reports []*limits.Report) (names []string) {
 	return names
 }
 
-// commandForLimit is commandFor for the name of a limit, which must not be taken for the second word of a subcommand.
+// commandForLimit is like commandFor for the name of a limit. If a limit is named "set" or "repair", it inserts "--", so that the suggested
+// command is not read as `limits set` or `limits repair`.
 func (a *app) commandForLimit(subcommand, name string) string {
 	if slices.Contains(secondWords(a.commands, subcommand), name) {
 		return "mongostore " + a.withQueue(subcommand) + " -- " + name

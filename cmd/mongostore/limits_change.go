@@ -115,7 +115,8 @@ func parseAllowance(flagName, text string) (*int, error) {
 	return &n, nil
 }
 
-// applyTo keeps the parts of q that the edit leaves out, because an override replaces the whole quota.
+// applyTo returns q with the edit applied. An override replaces the whole quota, so it must start from the current one. Otherwise `limits
+// set -rate 5` would also remove the limit on concurrency.
 func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 	if e.concurrency != nil {
 		q.Concurrency = *e.concurrency
@@ -165,7 +166,8 @@ func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report
 	return a.applyChange(ctx, c)
 }
 
-// explainStop says what a stop leaves running, and how to get back the override that it replaces.
+// explainStop prints what -stop leaves running. If -stop replaces an override, it also prints the command that restores that override,
+// because -reset would return to the application's quota instead.
 func (a *app) explainStop(r *limits.Report, key string) {
 	a.logf("runs and steps that have a slot continue")
 	old, wasOverridden := r.Overrides[key]

@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// noteIdleHolders says which runs keep their slots of a limit until an operator acts.
+// noteIdleHolders prints the runs that hold slots of a limit but make no progress, because they are paused, dead-lettered or blocked.
 func (a *app) noteIdleHolders(ctx context.Context, set *limits.Set, name string) {
 	switch idle, err := set.IdleHolders(ctx, name); {
 	case err != nil:
@@ -19,7 +19,7 @@ func (a *app) noteIdleHolders(ctx context.Context, set *limits.Set, name string)
 	}
 }
 
-// describeIdleHolders names the runs by cause, and suggests a command for the first of each.
+// describeIdleHolders groups the runs by why they are idle, and suggests a command for the first run of each group.
 func (a *app) describeIdleHolders(idle []limits.IdleHolder) (problem, fix string) {
 	idle = slices.CompactFunc(slices.Clone(idle), func(a, b limits.IdleHolder) bool { return a.Run == b.Run })
 	var groups, fixes []string

@@ -22,7 +22,7 @@ type limitRow struct {
 	Damage   string          `json:"damage,omitempty"`
 	Keys     []keyRow        `json:"keys"`
 	MoreKeys bool            `json:"more_keys,omitempty"`
-	Slots    []slotRow       `json:"slots,omitempty"` // only if the limit is named
+	Slots    []slotRow       `json:"slots,omitempty"` // set only by `limits NAME`
 }
 
 type slotRow struct {
@@ -41,7 +41,7 @@ type keyRow struct {
 }
 
 type useRow struct {
-	Quota        *quotaRow `json:"quota,omitempty"` // nil if the limit has no declared quotas, because zeros mean unlimited
+	Quota        *quotaRow `json:"quota,omitempty"` // nil if the limit has lost its declared quotas; zeros would wrongly mean unlimited
 	Overridden   bool      `json:"overridden,omitempty"`
 	Holders      int       `json:"holders"`
 	Starts       int       `json:"starts"`
@@ -83,7 +83,8 @@ func newLimitRow(r *limits.Report, slots []limits.Slot) limitRow {
 	return row
 }
 
-// isKeyOverridden is false for the empty key, whose entry overrides the total.
+// isKeyOverridden reports whether the quota of a key is overridden. It is false for the empty key, because Overrides[""] holds the override
+// of the total quota.
 func isKeyOverridden(r *limits.Report, key string) bool {
 	_, ok := r.Overrides[key]
 	return ok && key != ""
@@ -151,7 +152,7 @@ func (a *app) printLimit(r *limits.Report) {
 	}
 }
 
-// explainWaiting names the quotas that keep tickets waiting.
+// explainWaiting names the exhausted quotas that keep runs or steps waiting.
 func explainWaiting(r *limits.Report) (reasons []string) {
 	if r.Waiting == 0 || r.Declared == nil {
 		return nil
@@ -173,7 +174,7 @@ func explainWaiting(r *limits.Report) (reasons []string) {
 	return reasons
 }
 
-// describeExhaustion returns "" if the quota can admit a ticket.
+// describeExhaustion says why a quota admits no more work, or returns "" if it can admit more.
 func describeExhaustion(u limits.Use) string {
 	isFull, isUsedUp := u.Quota.Concurrency > 0 && u.Holders >= u.Quota.Concurrency, u.Quota.Rate > 0 && u.Starts >= u.Quota.Rate
 	switch {
@@ -201,7 +202,7 @@ func (a *app) describeWaiting(r *limits.Report) string {
 
 // printKeys prints the fullest keys, and all that have an override.
 func (a *app) printKeys(r *limits.Report, maxKeys int) {
-	if len(r.Keys) == 0 || len(r.Keys) == 1 && r.Keys[0].Key == "" && r.Keys[0].Quota == (limits.Quota{}) { // the limit has no use for keys
+	if len(r.Keys) == 0 || len(r.Keys) == 1 && r.Keys[0].Key == "" && r.Keys[0].Quota == (limits.Quota{}) { // the limit is used without keys
 		return
 	}
 	a.printf("\n")
@@ -228,7 +229,7 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 	}
 }
 
-// printSlots names the runs that hold slots. Those of the keys that have waited longest come first.
+// printSlots lists the runs that hold slots. It begins with the keys whose other work has waited longest, because the list is truncated.
 func (a *app) printSlots(r *limits.Report, slots []limits.Slot) {
 	if len(slots) == 0 {
 		return

@@ -24,13 +24,15 @@ func (x *executionBackend) limitWait(in *mongostore.Inspection) string {
 	return "it waits for a slot of limit " + shellQuoteID(name) + "; see " + x.app.suggestForLimit(name)
 }
 
-// beginsWithLimitWait reports whether the first pending call of a WAITING run is a wait for a slot. The later ones cannot be told
-// apart in the active path, because names and keys may contain its separator. Only children sort before limits.
+// beginsWithLimitWait reports whether the first pending call of a WAITING run is a wait for a slot. ActivePath joins the sorted names of
+// all pending calls, but cannot be split reliably, because a name may contain the separator. Checking only the first call misses few waits,
+// because only waits for children sort before waits for slots.
 func (e executionRow) beginsWithLimitWait() bool {
 	return e.Status == runformat.Waiting && runformat.IsLimitCall(e.ActivePath)
 }
 
-// noteLimits tells the reader of a queue's counts or stuck work that those leave out the runs that wait for a slot.
+// noteLimits prints a note after the output of stats or stuck for a queue that has limits. That output leaves out the runs that wait for a
+// slot, so a queue with a large backlog could otherwise look idle.
 func (a *app) noteLimits(ctx context.Context, store backend) {
 	runs, isQueue := store.(runBackend)
 	if !isQueue || a.jsonOutput || a.line.isSet("ids") {

@@ -106,8 +106,8 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 	}
 }
 
-// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. A value that
-// equals a stored status is kept as it is.
+// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. An application's own status may
+// contain commas or spaces, so a value that equals a stored status is kept as it is.
 func (x *executionBackend) resolveStatuses(ctx context.Context, values []string) (statuses []string, err error) {
 	for _, value := range values {
 		parts := strings.Split(value, ",")
@@ -124,7 +124,7 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 			parts = []string{admin.TrimInvisible(value)}
 		default:
 			if len(parts) == 1 {
-				parts[0] = trimBlank(value) // a stored status can end with another invisible character
+				parts[0] = trimBlank(value) // trim only blanks, and look the result up; a stored status may end with another invisible character
 			}
 			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
 				return nil, err

@@ -18,7 +18,8 @@ func (e pendingOrDeadEntry) tableCells(*app) []string {
 	return []string{e.Status, strconv.Itoa(e.Attempts), truncate(escapeLine(e.Type), maxTypeWidth), shellQuoteID(e.ID)}
 }
 
-// listRows lists one status after another. With a key, it keeps the order of the key's events instead.
+// listRows lists the deliveries with one query for each status. With -key, it sends a single query and filters the statuses itself, so that
+// the key's events stay in order.
 func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
 	return func(yield func(listRow, error) bool) {
 		statuses, err := parseDeliveryStatuses(f.statuses)

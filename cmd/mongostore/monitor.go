@@ -101,7 +101,7 @@ func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handle
 	if parts.isEmpty() && err != nil {
 		return nil, err
 	}
-	for _, collection := range parts.unreadable { // that is no error, because the application may not have that store
+	for _, collection := range parts.unreadable { // only a note, because the application may not use that store
 		a.logf("this user may not read %s.%s, so that store is not shown if it exists", a.dbName, collection)
 	}
 	return m, nil

@@ -46,7 +46,8 @@ func (m *monitorAccess) addFlags(flags *flag.FlagSet) {
 	})
 }
 
-// resolve returns the address to listen on and the requests to accept. It refuses to expose the pages by accident.
+// resolve returns the address to listen on, and the password and host names that requests must have. It rejects an address other than
+// loopback without a password or -no-password, because anyone on the network could then read all data.
 func (m *monitorAccess) resolve(getenv func(string) string) (address *net.TCPAddr, access webserver.Access, err error) {
 	if access.Password, err = m.readPassword(getenv); err != nil {
 		return nil, access, err

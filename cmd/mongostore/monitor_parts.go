@@ -30,16 +30,16 @@ type databaseMonitor struct {
 
 	mu           sync.Mutex // held during a discovery, and guards the following fields
 	discoveredAt time.Time
-	stores       map[string]*mongostore.Store // by their settings
+	stores       map[string]*mongostore.Store // keyed by their settings; see openStore
 }
 
 // monitoredParts is the result of one discovery.
 type monitoredParts struct {
-	store      *mongostore.Store // nil if it is left out
+	store      *mongostore.Store // nil if the execution store is not shown
 	hasOutbox  bool
 	queues     []monitoredQueue
 	unreadable []string // the main collections of stores that the user may not read, and that may not exist
-	unlisted   string   // why queues may be missing
+	unlisted   string   // why queues may be incomplete; empty if the list is complete
 	pages      http.Handler
 }
 
@@ -57,7 +57,8 @@ func (m *databaseMonitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.pages.ServeHTTP(w, r.WithContext(admin.WithUnlistedQueues(ctx, p.unlisted)))
 }
 
-// refreshIfDue keeps the known parts after an error. Concurrent requests do not wait for it.
+// refreshIfDue searches for new stores and queues, at most once in each discoveryInterval. If another request is already searching, it
+// returns at once. If the search fails, the known stores and queues stay, and the pages say that the search failed.
 func (m *databaseMonitor) refreshIfDue(ctx context.Context) {
 	if !m.mu.TryLock() {
 		return
@@ -75,7 +76,8 @@ func (m *databaseMonitor) refreshIfDue(ctx context.Context) {
 	}
 }
 
-// refresh replaces the pages only if the parts have changed, because the pages cache what they know about each.
+// refresh searches for stores and queues. It builds a new handler only if they have changed, because a new handler would lose cached facts,
+// such as that the indexes exist.
 func (m *databaseMonitor) refresh(ctx context.Context) error {
 	p, err := m.discover(ctx)
 	if m.discoveredAt = m.app.now(); err != nil {
@@ -124,7 +126,7 @@ func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error)
 		}
 	}
 	p.hasOutbox = states[a.names.deliveries] == collectionPresent
-	// If nothing is readable, the store's pages explain the missing privilege.
+	// If the user can read nothing at all, show the execution store anyway, because its pages then explain the missing privilege.
 	if state := states[a.names.executions]; state == collectionPresent || state == collectionForbidden && p.isEmpty() {
 		p.store, err = m.openStore(ctx, a)
 		return p, err
@@ -132,17 +134,18 @@ func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error)
 	return p, nil
 }
 
-// openStore returns a store with the stored settings of the part that a selects. Queues share a store if their settings allow it,
-// because the pages link a run to its relatives only among the queues of one store.
+// openStore returns a Store with the settings that the application has recorded for the store or queue that a selects. It returns the same
+// Store for equal settings. The pages link a run to a parent or child in another queue only if the engines of both queues have the same
+// Store.
 func (m *databaseMonitor) openStore(ctx context.Context, a *app) (*mongostore.Store, error) {
 	cfg, err := a.readConfig(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if a.useFlow { // a queue inherits neither
+	if a.useFlow { // flow.New ignores these two settings, so they must not keep queues from sharing a Store
 		cfg.RelayKinds, cfg.FinishedStatuses = 0, nil
 	}
-	// A shared store cannot tell which queue's flags a repair would need.
+	// The message suggests no repair command, because a Store that several queues share does not know which -queue flag it would need.
 	cfg.OnDamaged = func(damage *mongostore.DamagedError) { a.logf("%s: see docs/runbook.md#a-document-is-damaged", damage) }
 	key := fmt.Sprintf("%v %q", cfg.RelayKinds, cfg.FinishedStatuses)
 	if c := cfg.WriteConcern; c != nil {

@@ -12,9 +12,9 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// A mistyped name of something that exists is not found, but a mistyped new name succeeds: "order-7\r" starts a second run of order-7.
-// A subcommand therefore checks each name that it would create. It does not check a name that is already stored, because the
-// application may use any name, and scripts must be able to address it.
+// A typo in the name of an existing item fails with "not found", but a typo in a new name succeeds. For example, starting "order-7\r" would
+// create a second run for order 7. A subcommand therefore checks each name that it would create. It does not check a name that is already
+// stored, because the application may use any name, and scripts must be able to address it.
 
 func addVerbatimFlag(flags *flag.FlagSet) {
 	flags.Bool("verbatim", false, "accept a new name that looks like a mistake, such as one in quotes or with a carriage return")
@@ -25,7 +25,8 @@ func (a *app) checkNewName(argument, name string) error {
 	return a.rejectMistake(argument, describeNameMistake(name))
 }
 
-// checkNewLabels checks the keys and values that stored lacks. A value such as true or - is ordinary, so it need not look like a name.
+// checkNewLabels returns a usage error if a label looks like a mistake, unless the run already has it in stored. Keys are checked like
+// names. Values are checked only for hidden characters, because "true" and "-" are ordinary values.
 func (a *app) checkNewLabels(labels, stored map[string]string) (err error) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if _, isStored := stored[key]; !isStored {
@@ -38,12 +39,13 @@ func (a *app) checkNewLabels(labels, stored map[string]string) (err error) {
 	return err
 }
 
-// rejectMistake does not quote the value, which may be a connection string.
+// rejectMistake returns a usage error that describes mistake, unless mistake is empty or -verbatim is set. The error does not repeat the
+// value, which may be a connection string with a password.
 func (a *app) rejectMistake(argument, mistake string) error {
 	if mistake == "" || a.line.isSet("verbatim") {
 		return nil
 	}
-	a.line.suspicion = "" // it would usually repeat the cause
+	a.line.suspicion = "" // the suspicion would usually describe the same mistake again
 	advice := "correct it, or to use it as it is, add -verbatim"
 	if a.line.hasSeparator {
 		advice += " before --"
@@ -51,11 +53,12 @@ func (a *app) rejectMistake(argument, mistake string) error {
 	return usageErrorf("%s %s; %s", argument, mistake, advice)
 }
 
-// describeNameMistake returns why name looks like a mistake, or "" if it does not. The reason has no subject.
+// describeNameMistake returns why name looks like a mistake, or "" if it does not. The text completes a sentence that begins with the
+// argument, such as "ID".
 func describeNameMistake(name string) string {
 	const quotes = `"'` + admin.TypographicQuotes
 	switch runes, hidden := []rune(name), describeHiddenCharacters(name); {
-	case looksLikeJSON(name): // comes first, because the line breaks of indented JSON are not the cause
+	case looksLikeJSON(name): // checked first, or indented JSON would be reported for its line breaks
 		return "looks like JSON, so an argument may be missing"
 	case hidden != "":
 		return hidden
@@ -67,7 +70,8 @@ func describeNameMistake(name string) string {
 	return ""
 }
 
-// looksLikeJSON includes objects whose quotes a shell has removed. It excludes numbers and GUIDs in braces, which are common IDs.
+// looksLikeJSON reports whether name is probably a JSON argument in the wrong position. That includes {a:1}, from which a shell has removed
+// the quotes. It excludes numbers and GUIDs in braces, which are common IDs.
 func looksLikeJSON(name string) bool {
 	if strings.HasPrefix(name, "{") || strings.HasPrefix(name, "[") {
 		return strings.Contains(name, ":") || json.Valid([]byte(name))
@@ -75,9 +79,10 @@ func looksLikeJSON(name string) bool {
 	return name == "null" || name == "true" || name == "false"
 }
 
-// describeHiddenCharacters is describeNameMistake for only those characters that the user cannot see.
+// describeHiddenCharacters describes a control character in text, or a space or invisible character at either end. It returns "" if there
+// is none.
 func describeHiddenCharacters(text string) string {
-	const cancelTag = "\U000e007f" // invisible, but the end of an emoji such as the flag of Scotland
+	const cancelTag = "\U000e007f" // invisible, but valid at the end: it ends emoji such as the flag of Scotland
 	switch trimmed := admin.TrimInvisible(text); {
 	case strings.Contains(text, "\r"):
 		return "contains a carriage return, perhaps from a file saved on Windows"

@@ -46,7 +46,8 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// selectQueueIfOnlyRuns selects the queue, as -flow does, if the first ID names a run and no ID names an execution.
+// selectQueueIfOnlyRuns lets the user omit -flow. It selects the queue if the first ID names a run of that queue, and no ID names an
+// execution of the execution store.
 func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 	if a.useFlow || !validQueueName.MatchString(a.queueName) {
 		return nil
@@ -94,13 +95,15 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED",
 			"only a run that ended with a failed step can be resumed, unless it had open actions; to repeat steps, see `mongostore help rewind`")
-	case !s.FinishedAt.IsZero(): // also if the status is damaged, so that a script does not take the run for resumed
+	case !s.FinishedAt.IsZero():
+		// Test FinishedAt, not the status, which may be damaged. The command must fail, or a script would assume that the run was resumed.
 		return nil, cannotChange(name+" has finished as "+s.Status, "")
 	}
 	return nil, needsNoChange(name+" is neither paused nor failing", x.explainWait(in))
 }
 
-// planVerdict returns the change that applies a verdict to a run.
+// planVerdict returns the change that retries, requeues or reopens a run, as verdict says. If the run finishes before the change, that is a
+// failure of the command, unless the change would only have ended a backoff.
 func (x *executionBackend) planVerdict(verdict runquery.Verdict, id string) itemChange {
 	ifFinished := cannotChange
 	if verdict == runquery.EndBackoff {

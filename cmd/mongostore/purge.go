@@ -43,7 +43,7 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		singular, plural = state+singular, state+plural
 		age := now.Sub(cutoff)
 		if age > time.Second {
-			age = age.Truncate(time.Second) // the age of a date has the clock's nanoseconds
+			age = age.Truncate(time.Second) // if -older is a date, the age would otherwise be printed with nanoseconds
 		}
 		a.logf("selecting %s older than %s (finished before %s)", plural, spellDuration(age), formatTime(cutoff))
 		a.deleteCounter.collectionName = a.selectedCollection()

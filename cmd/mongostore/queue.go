@@ -20,7 +20,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A queue of package flow is an execution store with a prefix of its own, and a collection of checkpoints.
+// A queue of package flow is stored as an execution store with its own collection prefix, plus a collection of checkpoints.
 
 func (a *app) defineQueueFlags(flags *flag.FlagSet) {
 	flags.BoolVar(&a.useFlow, "flow", a.useFlow, "")
@@ -68,8 +68,8 @@ func parseCheckpointsName(collection string) (prefix, queue string, ok bool) {
 
 var limitsPrefixPattern = regexp.MustCompile(`flow_([A-Za-z0-9]+_)?` + runformat.LimitsPrefix + `$`)
 
-// isLimitsPrefix reports whether the collections with this prefix hold the limits of a queue. They look like a store, but
-// only the subcommands for limits may open them.
+// isLimitsPrefix reports whether the collections with this prefix hold the limits of a queue. Their names look like those of an execution
+// store, so callers that search for stores must skip them.
 func isLimitsPrefix(prefix string) bool { return limitsPrefixPattern.MatchString(prefix) }
 
 // queueWithPrefix returns the name of the queue whose collections would have this prefix under the selected Config.Prefix.
@@ -81,8 +81,9 @@ func (a *app) queueWithPrefix(prefix string) (queue string, ok bool) {
 
 const partialListingProblem = "this user may not list all collections, so only the queues in its role were found"
 
-// discoverQueues returns the sorted names of the queues that have the selected Config.Prefix, from a result of listCollectionNames.
-// A queue may have only its runs in the list: no engine may have called Setup, or the role may omit the checkpoints.
+// discoverQueues returns the sorted names of the queues that have the selected Config.Prefix, given a result of listCollectionNames. It
+// recognizes a queue by its checkpoints collection. That collection is not listed if no engine has called Setup, or if the user's role
+// omits it. In that case, discoverQueues checks whether the executions collection holds runs.
 func (a *app) discoverQueues(ctx context.Context, collections []string, isPartial bool) (queues []string, _ error) {
 	for _, name := range collections {
 		prefix, isQueue := strings.CutSuffix(name, "checkpoints")
@@ -102,8 +103,8 @@ func (a *app) discoverQueues(ctx context.Context, collections []string, isPartia
 	return queues, nil
 }
 
-// holdsRuns reads one document, to distinguish a queue from a plain store with a similar prefix. An unreadable collection counts as
-// a queue, so that it is reported.
+// holdsRuns reads one document of a collection, to tell a queue from a plain store whose prefix looks like a queue's. It returns ifEmpty if
+// there is no document. A collection that the user may not read counts as a queue, so that the missing privilege is reported.
 func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (bool, error) {
 	opts := options.FindOne().SetHint(document.OnlyID).SetProjection(bson.M{"run.kind": 1, "data": 1})
 	doc, err := a.collection(collection).FindOne(ctx, bson.D{}, opts).Raw()
@@ -115,7 +116,7 @@ func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (b
 	case err != nil:
 		return false, err
 	}
-	var snapshot struct{ Generation bson.ObjectID } // earlier releases store no kind
+	var snapshot struct{ Generation bson.ObjectID } // runs of earlier releases lack run.kind, so also recognize a run by its Generation
 	isValid := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &snapshot) == nil
 	return !rawbson.IsMissing(doc.Lookup("run", "kind")) || isValid && !snapshot.Generation.IsZero(), nil
 }
@@ -148,7 +149,8 @@ func (a *app) suggestForQueues(subcommand string, queues []string) string {
 	return strings.Join(commands, " and ")
 }
 
-// noteOmittedQueues keeps a report on the execution store from implying that the workflow runs are healthy.
+// noteOmittedQueues prints the command for each queue after a report on the execution store. Otherwise "nothing is stuck" could be taken to
+// cover the workflow runs too.
 func (a *app) noteOmittedQueues(ctx context.Context) {
 	a.noteQueuesExcept(ctx, func(string) bool { return false })
 }
@@ -162,8 +164,9 @@ func (a *app) noteQueuesExcept(ctx context.Context, isIrrelevant func(queue stri
 	}
 }
 
-// noteQueuesWithResults tries list, show or stuck on each queue if it has found nothing, because the user may have forgotten -flow.
-// If the execution store exists, stuck has named all queues already.
+// noteQueuesWithResults helps a user who has forgotten -flow. If list, show or stuck has found nothing, it repeats the subcommand on each
+// queue, and prints the command line for the queues that have results. For stuck, this is needed only if the execution store does not
+// exist, because noteOmittedQueues otherwise names all queues.
 func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err error) {
 	name, isMissing := a.line.cmd.name, err != nil && a.isNotFound(err)
 	if name == "list" && a.foundNothing || isMissing && slices.Contains([]string{"list", "show", "stuck"}, name) {
@@ -173,7 +176,7 @@ func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err er
 			q, output := a.forQueue(queue), new(strings.Builder)
 			q.stdout, q.stderr = output, io.Discard
 			_ = act(ctx, q, a.line.args)
-			return output.Len() == 0 && ctx.Err() == nil // a queue that is too large to search in time may have results
+			return output.Len() == 0 && ctx.Err() == nil // after a timeout, still name the queue, because it may have results
 		})
 	}
 }

@@ -36,8 +36,9 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// checkSettingsAreKnown fails if the user may not read the application's settings. A repair needs them to derive
-// when an execution is due and whether it has finished.
+// checkSettingsAreKnown fails if the user may not read the application's recorded settings. A repair derives from them when an execution is
+// due, and whether it has finished. With the defaults instead, it could schedule a timer for a relay although the application delivers
+// timers itself. If no settings are recorded, it only prints a warning.
 func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 	stored, err := readSettings(ctx, a.collection(a.names.counters))
 	if err == nil && stored == nil && !a.useFlow {
@@ -88,7 +89,8 @@ func (a *app) warnAboutTickets(id string, tickets runquery.TicketRepair) {
 	}
 }
 
-// findUnrepairableDamage reports damage to a run that the store cannot see. It only logs other errors: the repair is complete.
+// findUnrepairableDamage returns an error if a run's state, checkpoints or stream do not decode, which Store.Repair does not check. It only
+// logs other errors, because the repair itself has already succeeded.
 func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string) error {
 	_, err := x.engine.Describe(ctx, id)
 	if err == nil || admin.UnrepairablePart(err) != "" {
@@ -98,9 +100,11 @@ func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string
 	return nil
 }
 
-// repairAll calls Adopt. Only a scan can tell how many executions need it, so the preview counts all.
+// repairAll calls Store.Adopt, which recomputes the derived fields of all executions. Only a scan could tell how many need that, so the
+// preview counts all executions.
 //
-// If the application has not recorded its finished statuses, the finish times that its commits have stored stay unchanged.
+// If the application has not recorded its FinishedStatuses, the command does not know which executions have finished. It then keeps the
+// stored finish times, because the default statuses could clear the finish time of an execution with a custom status.
 func (x *executionBackend) repairAll(ctx context.Context) error {
 	a := x.app
 	countCtx, cancel := context.WithTimeout(ctx, operationTimeout)
@@ -141,7 +145,8 @@ func (x *executionBackend) repairAll(ctx context.Context) error {
 	return nil
 }
 
-// reportDamagedRuns decodes the state, the checkpoints and the latest stream items of every run, which Adopt cannot.
+// reportDamagedRuns decodes the state, the checkpoints and the latest stream items of every run, and calls report for each damaged run.
+// Store.Adopt does not check those parts.
 func (x *executionBackend) reportDamagedRuns(ctx context.Context, runs *mongostore.Store, report func(*mongostore.DamagedError)) error {
 	var checked atomic.Int64
 	defer x.app.showProgress("runs checked", &checked)()
@@ -152,7 +157,8 @@ func (x *executionBackend) reportDamagedRuns(ctx context.Context, runs *mongosto
 		var damage *mongostore.DamagedError
 		if errors.As(err, &damage) {
 			report(damage)
-		} else if err != nil && !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, mongostore.ErrInvalid) { // deleted, or not a run's ID
+		} else if err != nil && !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, mongostore.ErrInvalid) {
+			// The two ignored errors are for a run that was deleted meanwhile, and for an ID that package flow rejects.
 			return err
 		}
 		checked.Add(1)

@@ -61,8 +61,8 @@ func afterRestoreCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// openAllStores opens the execution store, if it exists, and every queue with the selected Config.Prefix. It
-// ignores -flow and -queue, so that no store is forgotten.
+// openAllStores opens the execution store, if it exists, and every queue with the selected Config.Prefix. It ignores -flow and -queue,
+// because any store that after-restore left out would reuse event IDs.
 func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err error) {
 	a.selectStore(false)
 	if err := a.connectAndValidateNames(ctx); err != nil {
@@ -82,7 +82,7 @@ func (a *app) openAllStores(ctx context.Context) (stores []restoredStore, err er
 		prefix, isStore := strings.CutSuffix(name, "executions")
 		queueName, isQueue := a.queueWithPrefix(prefix)
 		switch {
-		case !isStore, isLimitsPrefix(prefix): // limits have no events or children
+		case !isStore, isLimitsPrefix(prefix): // limits create no events or children, so they have no IDs to protect
 			continue
 		case prefix != a.configPrefix && !isQueue:
 			if slices.Contains(collections, prefix+"counters") {

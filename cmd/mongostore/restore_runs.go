@@ -81,7 +81,8 @@ func (a *app) pauseRestoredRuns(ctx context.Context, stores []restoredStore) err
 	return a.printRunsToCheck(ctx, runs)
 }
 
-// resumeRestoredRuns includes finished runs. A child that an operator has terminated notifies its parent only once its pause has ended.
+// resumeRestoredRuns ends the pauses that `after-restore -pause` has begun. It includes runs that have finished since. Otherwise a child
+// that an operator has terminated would stay paused and never notify its parent.
 func (a *app) resumeRestoredRuns(ctx context.Context, stores []restoredStore) error {
 	runs, err := a.readRestoredRuns(ctx, stores, mongostore.ListOptions{Paused: true}, func(s mongostore.Summary) bool {
 		return s.PausedAfterRestore
@@ -156,14 +157,16 @@ func (r *restoredRun) describe(ctx context.Context, now time.Time) error {
 		return err
 	}
 	var state runformat.State
-	_ = json.Unmarshal(run.Data, &state)                              // Describe has decoded it
-	if !runformat.IsCron(r.ID, d.Summary.DefinitionID, state.Input) { // an editable schedule waits for its next time in a Select
+	_ = json.Unmarshal(run.Data, &state) // Describe has decoded it
+	// An editable schedule waits for its next time in a Select, whose expiry is normal and needs no check.
+	if !runformat.IsCron(r.ID, d.Summary.DefinitionID, state.Input) {
 		r.Expired, r.Cancelled = expiredWaits(d.Pending, &state, now), state.Cancel
 	}
 	return nil
 }
 
-// expiredWaits returns the pending calls that time out once the run is resumed. A wait whose signal counts as sent in time does not.
+// expiredWaits returns the pending calls whose deadline has passed, and that therefore time out as soon as the run is resumed. It leaves
+// out a wait that has an unread signal from before its deadline, such as a backdated signal, because that wait succeeds.
 func expiredWaits(pending []flow.Pending, state *runformat.State, now time.Time) (expired []string) {
 	hasSignal := map[string]bool{}
 	for name, call := range state.Calls {
@@ -183,7 +186,8 @@ func expiredWaits(pending []flow.Pending, state *runformat.State, now time.Time)
 	return expired
 }
 
-// openActionCalls returns the actions that the run may still undo, each followed by its undo, which may have run after the backup.
+// openActionCalls returns the call names of the actions that the run may still undo, each followed by the name of its undo. An operator
+// needs the undo's idempotency key too, because after a restore the undo may already have run.
 func openActionCalls(d *flow.Description) (calls []string) {
 	for _, action := range d.Actions {
 		if action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing {

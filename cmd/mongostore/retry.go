@@ -49,7 +49,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 			runs = append(runs, e)
 		case e.LeasedUntil.After(a.now()) || !e.DueAt.After(a.now()):
 			active++
-		case e.Error == texts.Interrupted: // its backoff gives the interrupted handler time to stop
+		case e.Error == texts.Interrupted: // keep the backoff, or the retry could overlap the interrupted handler
 			seen[e.Execution] = true
 			interrupted++
 		case e.Execution == "" || !seen[e.Execution]:
@@ -58,7 +58,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 		}
 	}
 	for _, run := range runs {
-		if !seen[run.ID] { // the backoff of its stuck entry comes first
+		if !seen[run.ID] { // a run that also has a stuck entry was handled above, because that entry blocks it
 			set.changes = append(set.changes, store.retryNow(run))
 		}
 	}
@@ -81,7 +81,8 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	return set.apply(ctx, plannedChange{effectDescription: retryEffect})
 }
 
-// bulkRetryVerdict is the verdict of -all and -cause. For an entry that is not a run, it only says whether the execution is paused.
+// bulkRetryVerdict decides what `retry -all` or `retry -cause` does with a run. If e is not a run, the only meaningful result is
+// SkipPaused, for a paused execution.
 func (e pendingOrDeadEntry) bulkRetryVerdict() runquery.Verdict {
 	e.runCondition.IsPaused = !e.PausedAt.IsZero()
 	return runquery.RetryVerdict(e.runCondition, runquery.RetryOptions{SkipPaused: true, RequeueBackoff: true})
@@ -112,7 +113,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	a, id, now := x.app, in.Summary.ID, x.app.now()
 	hasDueEntry := slices.ContainsFunc(pendingEntries(in), func(e pendingOrDeadEntry) bool { return e.Attempts > 0 || !e.DueAt.After(now) })
 	condition := runquery.ConditionOf(in)
-	if x.engine == nil { // the application's own snapshot may look like that of a run
+	if x.engine == nil { // this is not a queue, so ignore snapshot fields that happen to look like those of a run
 		condition.IsRetrying, condition.MayReopen = false, false
 	}
 	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true, IsLeased: in.LeasedUntil.After(now)}); {
@@ -122,7 +123,7 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 		return x.planVerdict(verdict, id), nil
 	case in.LeasedUntil.After(now):
 		return nil, a.alreadyInProgress(id)
-	case hasDueEntry: // only the store can tell whether the entry is in a backoff
+	case hasDueEntry: // the inspection does not always show a backoff, so let Store.RetryNow decide
 		if in.Stuck != nil && in.Stuck.RetryAt.After(now) {
 			a.warnIfInterrupted(id, in.Stuck.LastError)
 		}

@@ -44,7 +44,8 @@ func resolveCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// repairRun previews and performs a repair. Package flow makes all checks, so that the monitor has the same.
+// repairRun previews and performs a rewind or a resolve. The checks are all in package flow, so that the command and the monitor refuse the
+// same repairs.
 func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect string) error {
 	var preview runquery.Preview
 	var ifRepeat error
@@ -55,9 +56,11 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 			preview, err = runquery.ControlOf(x.engine).Preview(ctx, repair)
 			a.printPreview(preview, err != nil)
 			switch s := run.Summary; {
-			case err == nil && preview.IsRepeat: // Repair still finishes any cleanup
+			case err == nil && preview.IsRepeat:
+				// The repair was applied before. Call Repair anyway, because the first call may have been interrupted before its cleanup.
 				effect, ifRepeat = "need no change", needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
-			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()): // a pause does not help a finished child
+			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()):
+				// Suggest a pause, except for a finished child, which cannot be repaired even if it is paused.
 				return skipIfRefused(err, "use "+a.suggest("pause", s.ID))
 			case len(preview.Sections) > 0:
 				return skipIfRefused(err, "to keep a checkpoint, add -except NAME")
@@ -74,7 +77,8 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 	})
 }
 
-// skipIfRefused turns the refusal of a repair into a skipError that keeps the advice of package flow.
+// skipIfRefused turns an error with which package flow refuses to change a run into a skipError. It keeps the error's text, which says what
+// to do instead. It returns other errors unchanged.
 func skipIfRefused(err error, hint string) error {
 	if errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge) {
 		return cannotChange(strings.TrimPrefix(err.Error(), "flow: "), hint)

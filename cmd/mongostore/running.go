@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// maxRunningRows limits stats -running, whose queries read a bounded number of documents.
+// maxRunningRows is the maximum number of rows that `stats -running` reads.
 const maxRunningRows = 1000
 
 func (x *executionBackend) inProgress(ctx context.Context) (all []pendingOrDeadEntry, complete bool, err error) {

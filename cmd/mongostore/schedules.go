@@ -21,7 +21,7 @@ type scheduleRow struct {
 	Zone       string    `json:"zone,omitempty"`
 	Next       time.Time `json:"next,omitzero"`
 	Error      string    `json:"error,omitempty"`
-	WaitsFor   string    `json:"waits_for,omitempty"` // the unfinished run that it waits or skips for
+	WaitsFor   string    `json:"waits_for,omitempty"` // the unfinished previous run that makes the schedule wait or skip a time
 	LastRun    string    `json:"last_run,omitempty"`
 	LastStatus string    `json:"last_status,omitempty"`
 
@@ -31,7 +31,8 @@ type scheduleRow struct {
 
 func (s scheduleRow) itemID() string { return s.ID }
 
-// readSchedules returns the schedules of Workflow.Schedule by name, without their last runs.
+// readSchedules returns the schedules that the application declares with Workflow.Schedule, sorted by name. It does not set LastRun and
+// LastStatus.
 func (x *executionBackend) readSchedules(ctx context.Context) ([]scheduleRow, error) {
 	all, err := x.runQueries().CheckSchedules(ctx, x.app.now())
 	return toScheduleRows(all), err
@@ -59,7 +60,8 @@ func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 	return rows
 }
 
-// listSchedules yields fixed, and then the schedules of cron.Register, which it reads in pages. It adds the last run of each.
+// listSchedules yields the schedules in fixed, which come from readSchedules. It then yields the editable schedules of cron.Register, which
+// it reads in pages. It adds the last run of each schedule.
 func (x *executionBackend) listSchedules(ctx context.Context, fixed []scheduleRow) iter.Seq2[scheduleRow, error] {
 	const pageSize = 100
 	return func(yield func(scheduleRow, error) bool) {
@@ -133,7 +135,8 @@ func schedulesCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		if _, given := a.line.given["limit"]; !given && !a.line.isSet("ids") && !a.jsonOutput { // earlier releases print all of fixed
+		// Apply the default limit only to editable schedules, because earlier releases print all the others.
+		if _, given := a.line.given["limit"]; !given && !a.line.isSet("ids") && !a.jsonOutput {
 			*limit = len(fixed) + defaultRowLimit
 		}
 		return a.printSchedules(x.listSchedules(ctx, fixed), *limit)
@@ -192,7 +195,8 @@ func restartScheduleCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// findSchedule also accepts the ID of the schedule's own run, which other subcommands print.
+// findSchedule returns the schedule with the given name. It also accepts the ID of the schedule's own run, such as "schedule nightly",
+// because other subcommands print that ID.
 func (x *executionBackend) findSchedule(ctx context.Context, name string) (scheduleRow, error) {
 	rows, err := x.readSchedules(ctx)
 	if err != nil {

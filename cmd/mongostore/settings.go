@@ -71,7 +71,9 @@ func (a *app) readConfig(ctx context.Context) (mongostore.Config, error) {
 	cfg, err := a.readConfigAt(ctx, a.names.prefix)
 	cfg.Prefix, cfg.OnDamaged = a.configPrefix, a.warnDamagedDocument
 	a.guessesStatuses = cfg.FinishedStatuses == nil && !a.useFlow
-	if mongox.HasCode(err, mongox.CodeUnauthorized) { // after other errors, defaults could differ from the application's settings
+	// A user who may not read the settings gets the defaults. Any other error is returned, so that a brief outage cannot make the command
+	// write with the wrong settings.
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
 		return cfg, nil
 	}
 	return cfg, err
@@ -97,7 +99,9 @@ func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged f
 	return mongostore.New(a.client, cfg)
 }
 
-// checkFinishedStatuses fails if the command assumes the default statuses, but an execution that finished before cutoff has another.
+// checkFinishedStatuses guards purge when the application's Config.FinishedStatuses are unknown, so that the command assumes the defaults.
+// It fails if an execution that finished before cutoff has another status. Otherwise purge would report success, but silently keep such
+// executions.
 func (a *app) checkFinishedStatuses(ctx context.Context, cutoff time.Time) error {
 	if !a.guessesStatuses {
 		return nil

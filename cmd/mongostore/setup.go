@@ -106,7 +106,8 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 				}
 			}
 			err := perform(admin.KeepStoredSettings(ctx))
-			if errors.Is(err, mongostore.ErrInvalid) { // the flags are valid, so the cause is an existing collection
+			// The flags are valid, so an existing collection is at fault; exit with 1, not with a usage error.
+			if errors.Is(err, mongostore.ErrInvalid) {
 				return &exitError{exitProblemFound, err.Error(), ""}
 			}
 			return err
@@ -147,7 +148,7 @@ func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, erro
 	return plan, nil
 }
 
-// addLimitsToSetup extends the plan for a queue that has limits, or is about to.
+// addLimitsToSetup adds the collections and indexes of limits to plan, if the queue already has limits or isRequested is true (-limits).
 func (a *app) addLimitsToSetup(ctx context.Context, plan setupPlan, runs *mongostore.Store, isRequested bool) (_ setupPlan, err error) {
 	var set *limits.Set
 	if isRequested {
@@ -172,7 +173,8 @@ func (a *app) addLimitsToSetup(ctx context.Context, plan setupPlan, runs *mongos
 	return plan, nil
 }
 
-// checkNamesOfStore checks the database and the prefix of the selected store, unless its main collection c exists.
+// checkNamesOfStore rejects a database name or prefix that looks like a typing mistake, because setup would create a store under that name.
+// It accepts any name if the store's main collection c already exists.
 func (a *app) checkNamesOfStore(ctx context.Context, c indexedCollection) error {
 	argument, prefix := "-prefix or MONGOSTORE_PREFIX", a.configPrefix
 	if a.useOutbox {
@@ -244,8 +246,9 @@ func (a *app) findAllUncappedNotifications(ctx context.Context, plan setupPlan) 
 	return uncapped, nil
 }
 
-// findUncappedNotifications returns the notification collection coll if it must be replaced, or else nil.
-// A restore can leave it uncapped. A collection with other documents belongs to the application, and is kept.
+// findUncappedNotifications returns the notification collection coll if setup must drop and recreate it, or else nil. The collection must
+// be capped, but a restore can leave it uncapped. If it holds any document that is not a notification, it probably belongs to the
+// application, so it is never dropped.
 func (a *app) findUncappedNotifications(ctx context.Context, coll *mongo.Collection) (*mongo.Collection, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()

@@ -44,8 +44,8 @@ func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant 
 	return b
 }
 
-// addBlockedDescendants adds the blocked descendants to d. If the execution has no reason of its own to wait, the
-// first of them becomes the reason.
+// addBlockedDescendants adds the descendants that make no progress to d. If the execution itself is only waiting, d.Why then names the
+// first such descendant, which is the likely cause.
 func (d *executionDetails) addBlockedDescendants(ctx context.Context, x *executionBackend) error {
 	found, complete, err := x.BlockedDescendants(ctx, d.ID, maxBlockedDescendants)
 	if err != nil {

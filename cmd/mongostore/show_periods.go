@@ -44,7 +44,8 @@ func (x *executionBackend) showPeriod(ctx context.Context, id string, number int
 	return nil
 }
 
-// printKeyOf prints the key of a step's latest retry, which differs from that of an earlier failure if a rewind lies between them.
+// printKeyOf prints the idempotency key of a call. A step that was resumed after a failure has one call for each resume, and printKeyOf
+// then uses the latest. Those calls have different keys if the run was rewound between them.
 func (a *app) printKeyOf(run *flow.Description, call string) error {
 	known, wanted := newRunDetails(run).KeysByCall, runformat.ParseCall(call)
 	for name := range known {

@@ -138,7 +138,7 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 		return err
 	}
 	var stored runformat.State
-	_ = json.Unmarshal(d.State, &stored) // Describe has reported any damage
+	_ = json.Unmarshal(d.State, &stored) // Describe has already failed if the snapshot is damaged
 	d.runDetails = newRunDetails(run)
 	d.Cancellation, d.limitByCall = a.explainCancellation(d.ID, d.Status, &stored), map[string]string{}
 	for _, t := range waitingTicketsOf(d.State) {
@@ -156,7 +156,8 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	return nil
 }
 
-// explainRun takes the place of waitReason for runs. It begins with what has stopped the run, if anything.
+// explainRun returns the "why" line of a workflow run. If the run was terminated, has timed out or is undoing its actions, the line says so
+// first. The result of runWaitReason follows.
 func (d executionDetails) explainRun(a *app, run *runformat.State) string {
 	reason := d.runWaitReason(a)
 	cancelsChildren := func(e pendingOrDeadEntry) bool { return admin.CancelsChildren(e.storeEntry) }
@@ -207,7 +208,8 @@ func (d executionDetails) runWaitReason(a *app) string {
 	return d.Why
 }
 
-// awaitedCalls returns the active path, but names each Select only once, followed by its signals.
+// awaitedCalls lists the calls that the run waits for. A Select stores one pending call for itself and one for each of its signals. To keep
+// the line short, the result names each Select once, with its signals in parentheses.
 func (d executionDetails) awaitedCalls() string {
 	isPending := map[string]bool{}
 	for _, call := range d.PendingCalls {
@@ -328,7 +330,9 @@ func (d *runDetails) printAttempts(a *app) {
 	}
 }
 
-// formatCallName quotes a name for the shell, unless the user can see where it ends and put single quotes around it.
+// formatCallName formats the name of a call so that the user can copy it into `mongostore rewind` or `mongostore resolve`. An ordinary name
+// such as `step tax` is printed without quotes, and the user adds single quotes. That would go wrong for a name with a quote, a control
+// character, or a trailing or double space, so such a name is printed already quoted for the shell.
 func formatCallName(name string) string {
 	if quoted := shellword.Quote(name); quoted != "'"+strings.Join(strings.Fields(name), " ")+"'" {
 		return quoted

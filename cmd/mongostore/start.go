@@ -58,7 +58,8 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// checkNamesOfStart checks the names that the run old does not have yet. old is zero if the ID is unused.
+// checkNamesOfStart rejects a workflow name, ID or label that looks like a typing mistake; see checkNewName. old is the existing run with
+// this ID, or zero if there is none. Names that old already has are accepted.
 func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opts flow.StartOptions) error {
 	switch {
 	case old.ID == "":
@@ -71,7 +72,8 @@ func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opt
 	return nil
 }
 
-// checkStart predicts the effect of Start, which does not report whether it has started a run. old is zero if the ID is unused.
+// checkStart returns a skipError if Start would not start a run, for example because the ID is in use. Start does not report that case, so
+// the command would otherwise claim to have started the run. old is the existing run with this ID, or zero if there is none.
 func (x *executionBackend) checkStart(old mongostore.Summary, workflow string, opts flow.StartOptions) error {
 	a := x.app
 	exists := a.nameItem(old.ID) + " already exists and is " + old.Status + ", so nothing is started"

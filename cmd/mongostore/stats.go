@@ -87,7 +87,7 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// countsWithoutColumn would not fit into the 80 columns of watch.
+// countsWithoutColumn lists the counts that watch leaves out of its table, so that a line fits into 80 columns.
 var countsWithoutColumn = []string{"completed", "long_running", "failing", "blocked", "stopped_schedules"}
 
 // printStatsLine prints one line of counts, and repeats the header every 20 lines.

@@ -52,15 +52,16 @@ func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(ids) == 0 { // without IDs, some subcommands would select by their flags instead
+	if len(ids) == 0 { // an empty list would make a subcommand such as requeue act on all that its flags select
 		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
 	}
 	a.stdinVariants = lineVariants(data)
 	return ids, nil
 }
 
-// lineVariants returns the other IDs that the lines of data may mean: each line as it is written, with and without its
-// carriage return and byte order mark. A line as -ids prints it has only one meaning.
+// lineVariants returns the other IDs that the lines of data may mean. parseIDs trims and unquotes each line, so it reads `order-7 ` as
+// order-7, although a stored ID may have that trailing space. The variants are such lines as written, with and without a carriage return or
+// byte order mark. A line in the format of -ids is unambiguous, and has no variants.
 func lineVariants(data []byte) (variants []string) {
 	text, _ := decodeText(data) // parseIDs has accepted data
 	for line := range strings.SplitSeq(text, "\n") {
@@ -76,7 +77,8 @@ func lineVariants(data []byte) (variants []string) {
 	return variants
 }
 
-// rejectAmbiguousLines fails if a line of standard input was read as one ID, but is also another ID in the selected store.
+// rejectAmbiguousLines fails if a line of standard input was trimmed or unquoted, but the line as written is also a stored ID. Without this
+// check, the line `order-7 ` could delete order-7 instead of the execution whose ID ends with a space.
 func (a *app) rejectAmbiguousLines(ctx context.Context) error {
 	id, err := a.findAnyID(ctx, a.selectedCollection(), a.stdinVariants)
 	if id != "" {
@@ -86,7 +88,8 @@ func (a *app) rejectAmbiguousLines(ctx context.Context) error {
 	return err
 }
 
-// readAll reads r to its end, unless ctx ends first. Ctrl-C does not interrupt a read.
+// readAll reads r to its end, unless ctx ends first. It reads in a goroutine, because Ctrl-C only cancels ctx and does not interrupt a
+// blocked read.
 func readAll(ctx context.Context, r io.Reader) ([]byte, error) {
 	var data []byte
 	done := make(chan error, 1)
@@ -162,7 +165,7 @@ var (
 	printfPattern       = regexp.MustCompile(`^"\$\(printf '[^']*'\)"$`)
 )
 
-// parseIDLine reverses shellQuote, and also unquotes a JSON string. A line without quotes is the ID itself.
+// parseIDLine reverses shellword.Quote, and also unquotes a JSON string. A line without quotes is the ID itself.
 func parseIDLine(line string) (id string, ok bool) {
 	switch {
 	case printfPattern.MatchString(line):
@@ -171,7 +174,7 @@ func parseIDLine(line string) (id string, ok bool) {
 	case strings.HasPrefix(line, `"`):
 		err := json.Unmarshal([]byte(line), &id)
 		return id, err == nil && id != ""
-	case strings.HasPrefix(line, "$'"): // printed by earlier releases
+	case strings.HasPrefix(line, "$'"): // the quoting that earlier releases print
 		return unescapeSingleQuoted(line[2:])
 	case singleQuotedPattern.MatchString(line):
 		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2

@@ -54,7 +54,8 @@ func streamCommand(flags *flag.FlagSet) commandFunc {
 		switch {
 		case errors.Is(err, flow.ErrItemsExpired):
 			return &exitError{exitNotFound, "the next items are past flow.Options.Retention, and were deleted", "run the command again"}
-		case errors.Is(err, mongostore.ErrNotFound) && !a.queueHasRun(ctx, a.queueName, id): // otherwise the ID was reused
+		case errors.Is(err, mongostore.ErrNotFound) && !a.queueHasRun(ctx, a.queueName, id):
+			// The run does not exist. If its ID did exist, ErrNotFound would mean that a new run has replaced the streamed one.
 			return a.executionNotFoundError(ctx, id)
 		}
 		return err
@@ -74,7 +75,7 @@ func (x *executionBackend) followStream(ctx context.Context, id string) error {
 	return nil
 }
 
-// printStoredItems stops at the item that was the last when it began.
+// printStoredItems prints the items that the run has streamed so far, and does not wait for more.
 func (x *executionBackend) printStoredItems(ctx context.Context, id string) error {
 	run, err := x.engine.Describe(ctx, id)
 	if err != nil {
@@ -86,10 +87,12 @@ func (x *executionBackend) printStoredItems(ctx context.Context, id string) erro
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stalled := time.AfterFunc(operationTimeout, func() { cancel(context.DeadlineExceeded) }) // Stream outwaits an unavailable server
+	// Engine.Stream would wait forever for an unavailable server, so time out each read.
+	stalled := time.AfterFunc(operationTimeout, func() { cancel(context.DeadlineExceeded) })
 	defer stalled.Stop()
 	for item, err := range x.engine.Stream(ctx, id, 0) {
-		if stalled.Stop(); errors.Is(err, context.Canceled) { // a pager may block the output for any time
+		// Stop the timer while printing, because a pager may block the output for a long time.
+		if stalled.Stop(); errors.Is(err, context.Canceled) {
 			return context.Cause(ctx)
 		}
 		if err == nil {
@@ -103,7 +106,7 @@ func (x *executionBackend) printStoredItems(ctx context.Context, id string) erro
 	return nil
 }
 
-// printItem reports a failed write, which would otherwise let -follow continue for nobody.
+// printItem prints one item. Unlike other text output, it returns a write error, so that -follow ends when its reader has gone away.
 func (a *app) printItem(item flow.Item) error {
 	if a.jsonOutput {
 		return a.printJSON(newItemRow(item))

@@ -34,7 +34,7 @@ func traceCommand(*flag.FlagSet) commandFunc {
 		if !a.jsonOutput {
 			return x.printTrace(ctx, args[0], steps)
 		}
-		for _, step := range steps { // without commit times, because any field name may be the application's
+		for _, step := range steps { // commit times are left out, because any field name for them could clash with the application's
 			if err := a.printJSON(toExtendedJSON(step)); err != nil {
 				return err
 			}
@@ -43,8 +43,8 @@ func traceCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// printTrace prints the steps with their commit times. The trace may have changed since the steps were read, so it
-// finds each step by its content, which includes its number.
+// printTrace prints the steps with their commit times, which need a second read. A commit between the two reads may have shifted the steps,
+// so printTrace matches them by content instead of by position. The content is unique, because it includes the step's number.
 func (x *executionBackend) printTrace(ctx context.Context, id string, steps []bson.Raw) error {
 	inspection, err := x.Inspect(ctx, id)
 	if err != nil {

@@ -18,8 +18,8 @@ const (
 // plainPathPattern matches hosts, followed by a valid database name.
 var plainPathPattern = regexp.MustCompile(`^[^/]*/[^/.:]*$`)
 
-// hasSplitPassword reports whether a password seems to contain @ and then / or ?. The driver would take its parts
-// for the host and the database, and errors would print them.
+// hasSplitPassword reports whether the password in uri seems to contain an unescaped @, followed by / or ?. For the password "p@ss/word",
+// the driver would take "ss" for the host and "word" for the start of the database name. Error messages would then reveal those parts.
 func hasSplitPassword(uri string) bool {
 	_, rest, _ := strings.Cut(uri, "@")
 	hostsAndPath, query, _ := strings.Cut(rest, "?")
@@ -31,8 +31,9 @@ func hasSplitPassword(uri string) bool {
 	return strings.Contains(hostsAndPath, "@") && !plainPathPattern.MatchString(hostsAndPath)
 }
 
-// verifyAmbiguousHost pings the server if the connection string has a second @, in the database name or in an
-// option. That is valid. But if no server answers, the host may be part of a password, so the error omits the host.
+// verifyAmbiguousHost pings the server if the connection string has a second @. That is valid in a database name or an option, but it can
+// also come from an unescaped password, part of which the driver then takes for the host. If no server answers, the error therefore omits
+// the host.
 func (a *app) verifyAmbiguousHost(ctx context.Context) error {
 	if strings.Count(a.uri, "@") < 2 {
 		return nil
@@ -49,5 +50,6 @@ func (a *app) verifyAmbiguousHost(ctx context.Context) error {
 		escapeAdvice + "; to see the cause, also write %40 in the database name and the options"}
 }
 
-// isSASLPrepError reports whether the driver rejected a password. Its error quotes the password or a part of it.
+// isSASLPrepError reports whether the driver rejected a character in the password. Such an error must not be printed, because it quotes all
+// or part of the password.
 func isSASLPrepError(err error) bool { return strings.Contains(err.Error(), "SASLprepping password") }
