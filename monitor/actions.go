@@ -18,7 +18,7 @@ const maxFormBytes = 4 << 20
 type formAction struct {
 	checkStoreReady func(*monitor, context.Context) error
 	perform         performFunc
-	// describe is set only for a permanent action. It returns the confirmation page, and changes nothing.
+	// describe is set only for an action that needs confirmation. It returns the confirmation page, and changes nothing.
 	describe func(m *monitor, r *pageRequest, selected []string) (*confirmationPage, error)
 }
 
@@ -62,7 +62,8 @@ var formActions = map[string]formAction{
 var controlActions = map[string]bool{
 	"retry": true, "interrupt": true, "pause": true, "resume": true, "retry deliveries": true, "interrupt deliveries": true,
 	"restart schedule": true, "resume runs": true,
-	// These need PermanentActions too. A program that withholds any action does not let its operators lift a limit.
+	// These two also need PermanentActions, because they have a confirmation page. An application that withholds either option therefore does
+	// not let its operators lift a limit.
 	"override quota": true, "remove override": true,
 }
 
@@ -175,8 +176,9 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	return nil
 }
 
-// parseActionForm returns the name of a form's action, and its rows. A button submits only one field, so a button
-// that acts on all rows names its action in the field "all". Earlier releases sent "do" as well.
+// parseActionForm returns the name of a form's action, and the rows to act on. A button for the ticked rows sends its action in the field
+// "do". A button for all rows sends it in the field "all" instead, because a button can submit only one field. Pages of earlier releases
+// send both fields.
 func parseActionForm(form url.Values) (name string, selected []string) {
 	if form.Has("all") {
 		return cmp.Or(form.Get("do"), form.Get("all")), form["shown"]
@@ -184,7 +186,8 @@ func parseActionForm(form url.Values) (name string, selected []string) {
 	return form.Get("do"), form["entry"]
 }
 
-// redirect replaces http.Redirect, which would use the request path that http.StripPrefix may have shortened.
+// redirect sends location unchanged. http.Redirect would resolve it against the request's path, which is wrong if http.StripPrefix or a
+// proxy has removed a prefix.
 func redirect(w http.ResponseWriter, location string) {
 	w.Header().Set("Location", location)
 	w.WriteHeader(http.StatusSeeOther)

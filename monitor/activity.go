@@ -8,7 +8,7 @@ import (
 
 const (
 	maxInProgressRows = 200 // the list has one page, because leases change too fast for paging
-	maxPausedRows     = 500 // the store's query returns no more
+	maxPausedRows     = 500 // the maximum that the store's query returns
 )
 
 // inProgressPage lists the work that handlers hold, oldest first.
@@ -26,10 +26,10 @@ type leasedRow struct {
 	Attempt        int
 	Since          timeView // unset if a relay of an earlier release holds the lease
 	IsPaused       bool
-	Steps          string // those of a run that are known to be in progress, escaped
+	Steps          string // the names of a run's steps that are known to be in progress, escaped
 }
 
-// loadInProgress shows the executions even if the outbox cannot be read.
+// loadInProgress loads the page of leased executions and deliveries. If the outbox cannot be read, the page still shows the executions.
 func (m *monitor) loadInProgress(r *pageRequest) (loadedPage, error) {
 	data := &inProgressPage{}
 	page := loadedPage{title: "In progress", templateData: data}
@@ -64,7 +64,8 @@ func (m *monitor) readDeliveriesInProgress(r *pageRequest, data *inProgressPage,
 	return err
 }
 
-// readLeasedRows adds the steps in progress to the first runs.
+// readLeasedRows returns a row for each leased execution. In a queue, it also reads the steps in progress, which costs a query for each
+// run. It therefore does so only for the first rowsPerPage runs.
 func (m *monitor) readLeasedRows(r *pageRequest, leased []admin.Leased) ([]leasedRow, error) {
 	rows := m.newLeasedRows(r, leased)
 	if m.runs == nil {

@@ -33,7 +33,8 @@ func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDe
 	return b, err
 }
 
-// readBlockedRuns adds the runs in other queues, which readBlockedDescendants misses.
+// readBlockedRuns returns the blocked descendants of a run. readBlockedDescendants searches only the run's own queue, so the function adds
+// the blocked runs that f has found in other queues.
 func (m *monitor) readBlockedRuns(r *pageRequest, f *family) (b blockedDescendants, err error) {
 	if len(f.found) == 0 {
 		return b, nil
@@ -41,7 +42,9 @@ func (m *monitor) readBlockedRuns(r *pageRequest, f *family) (b blockedDescendan
 	if b, err = m.readBlockedDescendants(r, f.Root.Run); err != nil {
 		return b, err
 	}
-	if !f.isPartial { // that search also follows the children of a run with the same ID in another queue
+	// readBlockedDescendants matches parents only by ID, so it also finds the children of a run with the same ID in another queue. Drop the
+	// rows that are not in f.
+	if !f.isPartial {
 		b.Rows = slices.DeleteFunc(b.Rows, func(row blockedRow) bool { return f.byID[relativeID{m, row.Run}] == nil })
 	}
 	for _, run := range f.found {

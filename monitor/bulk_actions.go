@@ -19,7 +19,7 @@ import (
 type bulkAction struct {
 	Verb, Label string
 	Cancels     bool
-	statuses    []string // that are searched unless the filter names some
+	statuses    []string // the statuses to search if the filter names none
 	appliesTo   func(runquery.Row) bool
 	perform     func(*monitor, *pageRequest, bulkTarget) (runOutcome, error)
 }
@@ -67,7 +67,8 @@ func (a *bulkAction) offeredURL(f executionFilter) string {
 	return a.previewURL(f, "")
 }
 
-// phraseFor returns the text that an operator must type to cancel runs although the filter leaves out no unfinished run.
+// phraseFor returns the text that an operator must type to confirm the action, or "" if a click is enough. A phrase is needed only to
+// cancel with a filter that selects every unfinished run, so that one stray click cannot cancel the whole queue.
 func (a *bulkAction) phraseFor(f executionFilter) string {
 	if a.Cancels && !f.namesRuns() && !f.Period.IsSet() && len(a.statusesFor(f)) == len(a.statuses) {
 		return "cancel all"
@@ -78,7 +79,7 @@ func (a *bulkAction) phraseFor(f executionFilter) string {
 // bulkTarget identifies a previewed run, and distinguishes it from a later run with the same ID.
 type bulkTarget struct {
 	id, generation string
-	startedAt      int64 // in Unix milliseconds; 0 if it is unknown, or so recent that a later run could share it
+	startedAt      int64 // in Unix milliseconds; 0 if unknown, or if a new run with this ID could still get the same start time
 	depth          int   // the number of its ancestors in the same preview
 }
 
@@ -90,15 +91,18 @@ func newBulkTarget(run runquery.Target, depth int, now time.Time) bulkTarget {
 	return t
 }
 
-// unixMilli rounds, because a listing reads the time from a floating-point number.
+// unixMilli converts t to Unix milliseconds. It rounds instead of truncating, because a listing reads the time from a floating-point
+// number, which may be slightly below the exact millisecond.
 func unixMilli(t time.Time) int64 { return t.Round(time.Millisecond).UnixMilli() }
 
-// is reports whether a stored run is the previewed one. ContinueAsNew changes a run's generation, but not its start time.
+// is reports whether a stored run is the one that the preview showed, and not a later run that has reused its ID. An equal start time also
+// counts, because ContinueAsNew gives the same run a new generation.
 func (t bulkTarget) is(generation string, startedAt time.Time) bool {
 	return generation == t.generation || t.startedAt != 0 && unixMilli(startedAt) == t.startedAt
 }
 
-// encode uses Base64, which a browser submits unchanged. Percent-encoding could triple the size of an ID.
+// encode returns t as the value of a form field. The ID is in Base64, which a browser submits unchanged. A raw ID could triple in size
+// through percent-encoding, and make the form exceed maxFormBytes.
 func (t bulkTarget) encode() string {
 	return fmt.Sprintf("%d %d %s %s", t.depth, t.startedAt, t.generation, base64.RawURLEncoding.EncodeToString([]byte(t.id)))
 }
@@ -125,12 +129,13 @@ func decodeBulkTargets(values []string) (map[int][]bulkTarget, error) {
 type bulkReportPage struct {
 	Action                     *bulkAction
 	Counts                     runOutcomeCounts
-	Problems                   []runResult // the first that have an error
+	Problems                   []runResult // the first results that have an error
 	HasMoreProblems            bool
 	NextURL, AgainURL, BackURL string
 }
 
-// performBulkAction responds with a report instead of a redirect, because a URL cannot carry the errors.
+// performBulkAction applies action to the previewed runs in the form. It responds with a report instead of the usual redirect, because a
+// URL cannot carry each run's error.
 func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, action *bulkAction) error {
 	if err := m.requireBulkActions(); err != nil {
 		return err
@@ -151,7 +156,8 @@ func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, actio
 	}
 	var batch runBatch
 	var results []runResult
-	// Parents come first. One whose child was cancelled before it could fail with that error, or start another child.
+	// Change parents before their children. If a child were cancelled first, its parent could fail with the child's error, or start another
+	// child, before the parent's own cancellation arrived.
 	for _, depth := range slices.Sorted(maps.Keys(byDepth)) {
 		targets, first := byDepth[depth], len(results)
 		for _, t := range targets {

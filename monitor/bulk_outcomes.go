@@ -10,7 +10,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// runOutcome is the result of an action on one of many runs. Keep the order stable, because summaries list their counts in it.
+// runOutcome is the result of an action on one of many runs. Do not reorder the constants: a URL lists the count of each outcome by its
+// position (see summary), and may come from another release.
 type runOutcome int
 
 const (
@@ -52,7 +53,7 @@ var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
 }
 
-// runResult has an error for runNotResumable and runActionFailed.
+// runResult is the outcome of an action for one run. Err is set for runNotResumable and runActionFailed.
 type runResult struct {
 	ID      string
 	Outcome runOutcome
@@ -114,13 +115,14 @@ type runBatch struct{ errorCount atomic.Int32 }
 
 const maxRunBatchErrors = 8
 
-// apply sets the outcome of each result to that of act for its index.
+// apply calls act concurrently for each index of results, and stores the outcome and the error there. Once the batch has had too many
+// errors, the remaining results stay runNotAttempted.
 func (b *runBatch) apply(results []runResult, act func(i int) (runOutcome, error)) {
 	errs := callConcurrently(len(results), func(i int) (err error) {
 		if b.errorCount.Load() >= maxRunBatchErrors {
 			return nil
 		}
-		results[i].Outcome = runActionFailed // if act panics
+		results[i].Outcome = runActionFailed // stays if act panics
 		results[i].Outcome, err = act(i)
 		if results[i].Outcome == runActionFailed && !errors.Is(err, mongostore.ErrDamaged) {
 			b.errorCount.Add(1)

@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	// maxBulkRuns keeps a form with IDs of 1,024 bytes below maxFormBytes, and below net/url's limit of 10,000 values.
+	// maxBulkRuns is the maximum number of runs in one bulk action. It keeps a form with IDs of 1,024 bytes below maxFormBytes, and below
+	// net/url's limit of 10,000 values.
 	maxBulkRuns = 2000
-	// maxBulkListings bounds the search for those runs. Each listing examines about maxExaminedRuns.
+	// maxBulkListings is the maximum number of listings that one preview reads. Each listing examines about maxExaminedRuns runs.
 	maxBulkListings = 5
 )
 
@@ -30,7 +31,7 @@ type bulkPreviewPage struct {
 	Children              int // among Targets
 	AlreadyAsked, Damaged int // matching runs that are not among Targets
 	IsLaterRound          bool
-	Phrase                string // that the operator must type, if any
+	Phrase                string // the text that the operator must type to confirm, if any
 	Next                  string // the cursor after the last run that was examined
 	NextURL, BackURL      string
 	WithChildrenURL       string // set if the filter leaves out children
@@ -80,13 +81,14 @@ func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: p.Question, templateName: "runs_preview", templateData: p}, nil
 }
 
-// findBulkTargets searches from p.Next on, advances that cursor, and counts the runs that it leaves out.
+// findBulkTargets returns the runs that match filter and that p.Action can change. It starts at the cursor p.Next, and advances it. It
+// counts the matching runs that it skips in p.Damaged and p.AlreadyAsked.
 func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter runquery.Filter) (targets []runquery.Target, _ error) {
 	if len(filter.Statuses) == 0 {
 		p.Next = ""
 		return nil, nil
 	}
-	seen := map[string]bool{} // a listing starts over if its index is dropped
+	seen := map[string]bool{} // a listing starts again from the beginning if its index is dropped, and would then repeat runs
 	for range maxBulkListings {
 		page, err := m.runs.queries.List(r.ctx, filter, p.Next, maxBulkRuns-len(targets), maxExaminedRuns+1)
 		if err != nil {
@@ -151,7 +153,8 @@ func (p *bulkPreviewPage) setTargets(r *pageRequest, targets []runquery.Target, 
 	}
 }
 
-// countAncestors counts the ancestors of a run that are keys of parents. Reused IDs can form a cycle.
+// countAncestors counts how many of a run's ancestors are in the preview. parents maps each previewed run to its parent. The loop is
+// bounded, because reused IDs can make the parents form a cycle.
 func countAncestors(parents map[string]string, id string) (n int) {
 	for ; n < len(parents); n++ {
 		id = parents[id]

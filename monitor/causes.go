@@ -14,7 +14,7 @@ import (
 type causeListing[T any] struct {
 	read    func(cursor string, limit int) (items []T, next string, err error)
 	causeOf func(T) string
-	// differenceOf returns the difference that blocks a strict run. It is nil if the items are not runs.
+	// differenceOf returns how the deployed code differs from a blocked strict run. It is nil if the items are not runs.
 	differenceOf func(T) causes.Difference
 	// isListed applies the listing's other filters. If it is nil, all items are listed.
 	isListed func(T) bool
@@ -40,7 +40,7 @@ type causeSummary struct {
 
 type causeGroup struct {
 	Text, URL string
-	Remedy    string // set only if the cause blocks strict runs; it is that of the first run
+	Remedy    string // set only if the cause blocks strict runs; it is the remedy for the first such run
 	Count     int
 	Current   bool
 }
@@ -68,8 +68,9 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 		shown = l.rowsThatFit(rows[:shown])
 	}
 	if shown < len(rows) {
-		// Only the store can make a cursor, so read again up to the last row shown. The rows come from that read
-		// too, so that the next page skips nothing if the listing has changed.
+		// The next page must begin after the last row shown, but only the store can make a cursor for that position. So read again, up to that
+		// row. Take the rows from this second read too. Otherwise, if the listing had changed between the reads, the next page could skip an
+		// item.
 		if window, next, err = l.read(after, positions[shown-1]+1); err != nil {
 			return nil, nil, pager, err
 		}
@@ -171,8 +172,8 @@ func (l causeListing[T]) countGroups(items []T, filter causeFilter, after string
 	return groups
 }
 
-// shownLinesOf drops the lines of a cause that the summary has no space for, such as most of a stack trace.
-// Groups that differ only there would look alike, and grouping long texts is slow.
+// shownLinesOf returns the lines of a cause that the summary has space to show. That drops most of a stack trace. Otherwise two errors that
+// differ only in the hidden lines would form two groups that look identical, and grouping long texts would be slow.
 func shownLinesOf(cause string) string {
 	shown := min(len(cause), maxLineRunes)
 	rest, _, _ := strings.Cut(cause[shown:], "\n")

@@ -27,7 +27,8 @@ func (m *monitor) commandLine(subcommand string, args ...string) string {
 	return strings.Join(words, " ")
 }
 
-// suggestCommand returns commandLine for use in a sentence. A sentence does not keep the spaces of an ID, so it has placeholders.
+// suggestCommand returns commandLine in quotes, for use in a sentence. Pass placeholders such as "ID" instead of real IDs: HTML collapses
+// the spaces in a sentence, so a copied ID could be wrong.
 func (m *monitor) suggestCommand(subcommand string, placeholders ...string) string {
 	return "“" + m.commandLine(subcommand, placeholders...) + "”"
 }

@@ -5,11 +5,11 @@ import (
 	"sync"
 )
 
-// maxConcurrentCalls leaves most of the application's connection pool to the application.
+// maxConcurrentCalls limits the concurrent queries of a request, because the monitor shares the application's connection pool.
 const maxConcurrentCalls = 6
 
-// callConcurrently calls f for each index below n, and returns the error of each call. A panic becomes an error, because
-// net/http would not recover it.
+// callConcurrently calls f for each index below n, and returns the error of each call. It turns a panic into an error. net/http recovers
+// panics only in the handler's own goroutine, so a panic here would crash the application.
 func callConcurrently(n int, f func(i int) error) []error {
 	errs, slots := make([]error, n), make(chan struct{}, maxConcurrentCalls)
 	var wg sync.WaitGroup

@@ -92,7 +92,8 @@ func causeOfDelivery(d outbox.Delivery) string {
 	return causeCrashed
 }
 
-// interpretDeliveryFilter sets the filter that the operator means.
+// interpretDeliveryFilter sets data.Filter from the query parameters. A typed handler, key or type may have stray spaces or quotes, so it
+// uses the first variant from readingsOf that matches a delivery.
 func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) (err error) {
 	if len(sortedSet(splitList(strings.Join(r.query["status"], ",")))) > 1 {
 		return invalidRequestError("The list of deliveries takes one status.")
@@ -109,7 +110,7 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 				return true, nil
 			}
 			found, err := m.outboxStore.HasMatch(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type})
-			if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
+			if errors.Is(err, mongostore.ErrInvalid) { // try the next variant; if none matches, the listing reports the invalid value
 				return false, nil
 			}
 			return found, err
@@ -121,7 +122,7 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 	return nil
 }
 
-// hintAtHandler explains an empty listing if the filter's handler is in the wrong case.
+// hintAtHandler suggests the right spelling if the filter's handler differs from a stored handler only in upper or lower case.
 func (m *monitor) hintAtHandler(r *pageRequest, data *deliveriesPage) error {
 	known, err := m.outboxStore.Handlers(r.ctx, "", admin.MaxHintNames)
 	if err != nil || slices.Contains(known, data.Filter.Handler) {

@@ -20,7 +20,7 @@ type entryView struct {
 	EntryID   string // as the command accepts it
 	Key       string // identifies the entry in an HTML form
 
-	CancelsChildren bool // the entry of a terminated run
+	CancelsChildren bool // the entry is the event that cancels the children of a terminated run
 }
 
 func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {

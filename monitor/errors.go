@@ -34,7 +34,7 @@ func toPageError(err error) *pageError {
 	return p
 }
 
-// unlessBadID drops the errors which mean that nothing has an ID.
+// unlessBadID returns err, or nil if err only means that the ID is unknown or invalid.
 func unlessBadID(err error) error {
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
 		return nil
@@ -48,7 +48,8 @@ const (
 	damagedTitle  = "Damaged document"
 )
 
-// inWordsOf returns the error page as the store or queue of m shows it.
+// inWordsOf adapts a generic error page to m. For example, it says "run" instead of "execution" in a queue, and suggests a repair command
+// with the flags of m's store.
 func (p pageError) inWordsOf(m *monitor) *pageError {
 	switch {
 	case p.Title == notFoundTitle && m.runs != nil:

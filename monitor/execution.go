@@ -9,7 +9,7 @@ import (
 
 type executionPage struct {
 	*mongostore.Inspection
-	Stored runformat.State // of a run; incomplete if that is damaged
+	Stored runformat.State // the decoded snapshot of a run; incomplete if the snapshot is damaged
 
 	ID           string
 	Updated      timeView

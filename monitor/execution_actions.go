@@ -40,8 +40,8 @@ func (m *monitor) deadLetterEntries(r *pageRequest, selected []string) (string, 
 	return fmt.Sprintf("gave up %d", count), nil
 }
 
-// deadLetterEntry reads the execution first, because Bury neither keeps the handler's last error nor reports
-// whether the entry was pending.
+// deadLetterEntry buries an entry, and reports whether it was still pending. It reads the execution first, because Bury neither keeps the
+// handler's last error nor reports whether the entry was pending.
 func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasPending bool, err error) {
 	stored, err := m.executionStore.Inspect(ctx, admin.ExecutionIDOf(e))
 	if errors.Is(err, mongostore.ErrNotFound) {
@@ -117,7 +117,8 @@ func (m *monitor) discardEntries(r *pageRequest, selected []string) (string, err
 	return fmt.Sprintf("discarded %d", n), err
 }
 
-// readLettersToDiscard returns those of the selected entries that are dead letters. It fails if a run needs one.
+// readLettersToDiscard returns those of the selected entries that are dead letters. It fails if a workflow run would wait forever without
+// one of them.
 func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (letters []mongostore.DeadLetter, err error) {
 	entries, err := decodeEntryFormKeys(selected)
 	if err != nil {
@@ -146,8 +147,8 @@ func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (lette
 	return letters, nil
 }
 
-// changeExecutions returns an action that counts the selected executions that change has changed. An execution that was deleted since
-// the list was shown does not keep the others from being changed.
+// changeExecutions returns an action that calls change for each selected execution, and counts those that changed. If several are selected,
+// it skips any that was deleted since the list was shown, so that the others are still changed.
 func changeExecutions(verb string, change func(*admin.Executions, context.Context, string) (bool, error)) performFunc {
 	return func(m *monitor, r *pageRequest, selected []string) (string, error) {
 		count := 0

@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// filterInterpreter finds the filter that an operator means. It reads each field on its own, and
-// collects hints for those that match no execution.
+// filterInterpreter builds an executionFilter from the query parameters. Typed or pasted text may have stray spaces or quotes, so for each
+// field it uses the first variant from readingsOf that matches an execution. It collects a hint for each field that matches none.
 type filterInterpreter struct {
 	m      *monitor
 	r      *pageRequest
@@ -59,14 +59,15 @@ func countFilterValues(query url.Values) int {
 
 func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
 	found, err := in.m.executionStore.HasMatch(in.r.ctx, f.listOptions(1, ""))
-	if errors.Is(err, mongostore.ErrInvalid) { // if no other reading matches, the listing reports it
+	if errors.Is(err, mongostore.ErrInvalid) { // try the next variant; if none matches, the listing reports the invalid value
 		return false, nil
 	}
 	return found, err
 }
 
-// interpretText returns the first reading of typed that matches an execution when used as the given parameter.
-// An empty reading does not filter, so it always matches. So does each status that a run can have.
+// interpretText returns the first variant of typed (see readingsOf) that matches an execution when used as the filter parameter param, and
+// whether there is one. Two kinds of values count as a match without a query: the empty string, which does not filter, and in a queue the
+// statuses that a run can have.
 func (in *filterInterpreter) interpretText(param, typed string) (string, bool, error) {
 	return firstMatching(readingsOf(typed), func(value string) (bool, error) {
 		if value == "" || param == "status" && in.m.runs != nil && slices.Contains(runquery.Statuses, value) {
@@ -94,7 +95,7 @@ func (in *filterInterpreter) hint(format, value string) *filterHint {
 
 var runTermsReplacer = strings.NewReplacer("execution", "run", "definition", "workflow")
 
-// inOwnTerms words a hint for a queue, if the page shows one.
+// inOwnTerms replaces "execution" with "run" and "definition" with "workflow" in text, if the page shows a queue.
 func (in *filterInterpreter) inOwnTerms(text string) string {
 	if in.m.runs == nil {
 		return text
@@ -157,7 +158,7 @@ func (in *filterInterpreter) interpretStatuses() error {
 	return err
 }
 
-// maxListItems limits the items of a typed list, because each costs queries. The last item takes the rest.
+// maxListItems limits the items of a typed list, because each costs queries. Any further text stays unsplit in the last item.
 const maxListItems = 20
 
 // splitList splits a list at its commas, or at its spaces if it has no comma.
@@ -241,7 +242,7 @@ func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, erro
 	}
 	hasOutbox := m.requireOutboxStoreReady(r.ctx) == nil
 	for _, text := range readingsOf(typed) {
-		if hasOutbox && strings.Contains(text, ":") { // first, because a delivery ID can look like an entry ID
+		if hasOutbox && strings.Contains(text, ":") { // try the outbox first, because a delivery ID can look like an entry ID
 			// An error of the outbox is ignored, because the search is mainly for executions.
 			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
 				return pageURL("delivery", "id", text), nil

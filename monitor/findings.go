@@ -9,16 +9,16 @@ import (
 type urgency int
 
 const (
-	urgencyUnreadable urgency = iota // it may hide anything else
-	urgencyOverdue                   // no work at all may be done
+	urgencyUnreadable urgency = iota // first, because an unreadable store may hide any other problem
+	urgencyOverdue                   // possibly no worker is running at all
 	urgencyBlocked
 	urgencyFailing
 	urgencyDead
 	urgencySchedule
 	urgencyLimit
 
-	urgencyUnchecked // a note: there may be findings that the page lacks
-	urgencyRetrying  // a note: it may become a finding
+	urgencyUnchecked // a note: something was not checked, so the page may lack problems
+	urgencyRetrying  // a note: runs are retrying, but do not count as failing yet
 	urgencyNote
 )
 

@@ -13,7 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// quotaForm overrides one quota. Its fields start from the quota in effect, because an override replaces all of it.
+// quotaForm is the form that overrides one quota. Its fields are filled in with the quota in effect, because an override replaces the whole
+// quota. With blank fields, an operator who changed only the rate would also make the concurrency unlimited.
 type quotaForm struct {
 	Limit, Key             string // the empty key stands for the total
 	Concurrency, Rate, Per string
@@ -51,7 +52,8 @@ func formatQuota(q limits.Quota) string {
 	return strings.Join(parts, ", ")
 }
 
-// formatPeriod is exact, unlike formatDuration, and time.ParseDuration reads it back.
+// formatPeriod formats d exactly, such as "1m" or "1h30m", so that time.ParseDuration can read it back from a form. formatDuration would
+// round it.
 func formatPeriod(d time.Duration) string {
 	text := d.String()
 	if d%time.Minute == 0 {

@@ -13,7 +13,8 @@ type holderRow struct {
 	Started timeView
 }
 
-// readHoldersOfFullKeys lists the runs that keep others waiting. The key of the form comes first, and then the fullest.
+// readHoldersOfFullKeys sets data.Holding to the runs that hold slots of a full quota, and so keep other runs waiting. If the operator has
+// selected a key, the holders of that key come first, even if its quota is not full. The other keys follow, the fullest first.
 func (m *monitor) readHoldersOfFullKeys(r *pageRequest, data *limitPage) error {
 	isFull := func(u limits.Use) bool { return u.Quota.Concurrency != 0 && u.Holders >= u.Quota.Concurrency }
 	ranks := map[string]int{}

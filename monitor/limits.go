@@ -38,7 +38,7 @@ type limitView struct {
 // useRow is the state of the total quota, or of one key's.
 type useRow struct {
 	Key                      string
-	Quota                    string // in effect
+	Quota                    string // the quota in effect
 	IsOverridden             bool
 	Holders, Starts, Waiting string // Starts is empty without a rate
 	Oldest                   timeView
@@ -124,7 +124,8 @@ var errLimitNotFound = &pageError{
 	Text: "No engine has stored a limit of this name. If runs wait for it, start an engine that has it in Options.Limits.",
 }
 
-// explainLimitError replaces the error pages whose advice is for executions.
+// explainLimitError returns an error page about a limit for ErrNotFound and ErrDamaged. The default pages for those errors would give
+// advice about an execution.
 func (m *monitor) explainLimitError(err error) error {
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
@@ -186,7 +187,8 @@ func (p *limitPage) setKeyRows(r *pageRequest) error {
 	return nil
 }
 
-// setKeyForm offers the form for the key that an operator means. A key needs no run, so that its quota can be set in advance.
+// setKeyForm adds the form that overrides the quota of the typed key. It prefers a known key that matches the text without stray spaces or
+// quotes. An unknown key gets a form too, with a hint, so that an operator can set a quota before the key's first run.
 func (p *limitPage) setKeyForm(typed string) error {
 	var known []string
 	for _, k := range p.Report.Keys {
@@ -214,7 +216,8 @@ func (p *limitPage) setKeyForm(typed string) error {
 	return nil
 }
 
-// limitURL encodes the name as a filter value, because it also passes through a form.
+// limitURL returns the URL of a limit's page. It applies escapeFilterValue to the name, because the page's forms submit the name again, and
+// a browser would alter line breaks in it.
 func limitURL(name string, pairs ...string) string {
 	return pageURL("limits", append(pairs, "name", escapeFilterValue(name))...)
 }

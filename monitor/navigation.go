@@ -33,20 +33,22 @@ func (m *monitor) navTabs(current string) (tabs []navTab) {
 	return tabs
 }
 
-// checkForOptionalTabs ignores errors, which only hide a tab. The overview reports them.
+// checkForOptionalTabs finds out whether the queue has limits or schedules, and so needs their tabs. It ignores errors, which at worst hide
+// a tab. The overview reports such errors.
 func (m *monitor) checkForOptionalTabs(ctx context.Context) {
 	_, _ = m.checkForLimits(ctx)
 	if m.runs == nil || !m.executionIndexesExist.Load() || m.schedulesExist.Load() {
 		return
 	}
-	// Most queues have no schedule, so only the overview checks for one every time.
+	// Check at most once a minute. Most queues have no schedule, and would otherwise pay for these queries on every page.
 	if minute := m.now().Unix() / 60; m.schedulesCheckedInMinute.Swap(minute) != minute {
 		schedules, _ := m.runs.queries.Schedules(ctx)
 		m.noteSchedules(ctx, len(schedules))
 	}
 }
 
-// noteSchedules records whether the queue has any schedule. fixed is the number of those of Workflow.Schedule.
+// noteSchedules records whether the queue has any schedule. fixed is the number of its schedules from Workflow.Schedule. If that is 0, the
+// function checks for editable schedules.
 func (m *monitor) noteSchedules(ctx context.Context, fixed int) {
 	exist := fixed > 0
 	if !exist {
@@ -55,7 +57,7 @@ func (m *monitor) noteSchedules(ctx context.Context, fixed int) {
 	m.schedulesExist.Store(exist)
 }
 
-// partSwitcher links to the parts of a site. Its URLs have their scope already.
+// partSwitcher is the menu that links to the store and to each queue. Its URLs already have the parameter "queue".
 type partSwitcher struct {
 	Fixed, Queues []partLink
 	CurrentQueue  string
@@ -88,7 +90,7 @@ func (s *site) newPartSwitcher(current *monitor) *partSwitcher {
 	return w
 }
 
-// shortName names a part where queues have a heading of their own.
+// shortName returns the name of m without the word "Queue", for places that list the queues under a heading.
 func (m *monitor) shortName() string {
 	switch {
 	case m.runs == nil && m.outboxStore == nil:

@@ -67,10 +67,12 @@ var countedRunNotices = map[string]countedNotice{
 	"resumed":     {"run was", "runs were", "resumed.", "The selected runs are not paused."},
 }
 
-// outboxSummaryPrefix exempts a summary from countedRunNotices, because a queue may share its pages with the outbox.
+// outboxSummaryPrefix marks the summary of an action on outbox deliveries. One set of pages can show both a queue and the outbox. Without
+// the prefix, the notice for an interrupted delivery would speak of a run.
 const outboxSummaryPrefix = "outbox "
 
-// qualifySummary makes the notice of an action name the schedule or the delivery that it has changed, instead of a run.
+// qualifySummary adds a prefix to the summary done if the action has changed a schedule or an outbox delivery. The notice would otherwise
+// say that a run was changed.
 func (m *monitor) qualifySummary(r *pageRequest, action, done string) string {
 	if _, ok := runNotices["schedule "+done]; ok && r.query.Get("page") == "schedules" {
 		return "schedule " + done

@@ -62,7 +62,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 		page.templateName = "overview_runs"
 		m.readRunTables(r, data)
 	}
-	if !m.site.hasOverview() { // otherwise this is not the first page
+	if !m.site.hasOverview() { // otherwise the overview of the whole site has these notes
 		unreadableName := "the execution store"
 		if m.executionStore != nil {
 			unreadableName = "the outbox"
@@ -133,7 +133,7 @@ func (m *monitor) readRunTables(r *pageRequest, data *overviewPage) {
 	for _, run := range data.failing[:min(len(data.failing), rowsPerOverviewTable)] {
 		data.Failing.Rows = append(data.Failing.Rows, r.newFailingRunRow(run))
 	}
-	if data.finished == nil || data.FailuresUnknown { // a finding says so
+	if data.finished == nil || data.FailuresUnknown { // readRunFindings has already reported the error
 		return
 	}
 	if table, err := m.readWorkflowTable(r, data); err != nil {
@@ -143,8 +143,8 @@ func (m *monitor) readRunTables(r *pageRequest, data *overviewPage) {
 	}
 }
 
-// readExecutionActivity reads the leased, paused and finished executions. It also corrects the first two counts in
-// data.Stats, which covers only some of the executions.
+// readExecutionActivity reads the leased, paused and finished executions. It also raises data.Stats.Leased and Paused if they are too low,
+// because data.Stats covers only the executions that are due first.
 func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) error {
 	leasedCount, pausedCount, err := m.executionStore.CountActive(r.ctx)
 	if err != nil {
@@ -207,7 +207,8 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 	return nil
 }
 
-// findOverdueDeliveries also checks the handlers that the table leaves out. If it cannot check all, it adds a note.
+// findOverdueDeliveries adds a finding if a handler has overdue deliveries. It also checks handlers that do not fit into the overview's
+// table, up to maxCheckedHandlers in all. If there are more, it adds a note that says so.
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
 	const maxCheckedHandlers = 50 // each needs two queries
 	overdue := finding{urgency: urgencyOverdue, Text: "Deliveries are overdue", URL: pageURL("outbox")}

@@ -11,8 +11,8 @@ import (
 // finishedCharts shows the finished runs of one or more queues.
 type finishedCharts struct {
 	Hour, Day         finishedChart
-	GapFrom, GapUntil timeView // unset unless runs of that time are missing
-	MissingQueues     []string // their tallies could not be read
+	GapFrom, GapUntil timeView // a time span whose finished runs are missing from the counts; unset if there is none
+	MissingQueues     []string // the queues whose counts could not be read
 }
 
 type finishedChart struct {
@@ -85,20 +85,21 @@ func (c *finishedCharts) add(f runquery.Finished) {
 func (c *finishedChart) add(f runquery.Finished) {
 	for _, count := range f.Counts {
 		if since := time.Unix(count.Start, 0).Sub(c.Periods[0].start); since >= 0 {
-			// A queue is read a moment after the chart's time, when a new period may have begun.
+			// The counts are read a moment after the chart's periods were set up, so a count may belong to a newer period. Add it to the last one.
 			c.Periods[min(int(since/c.step), len(c.Periods)-1)].add(count)
 			c.Total.add(count)
 		}
 	}
 	for i, p := range c.Periods {
-		// GapFrom itself is tallied, and may be the last microsecond of a period.
+		// The gap begins only after GapFrom, which may be the last microsecond of a period. The added millisecond keeps that complete period from
+		// being marked.
 		if !f.GapUntil.Before(p.start) && f.GapFrom.Add(time.Millisecond).Before(p.start.Add(c.step)) {
 			c.Periods[i].HasGap = true
 		}
 	}
 }
 
-// HasGap reports whether Total is too low.
+// HasGap reports whether some finished runs are missing from the chart, so that Total may be too low.
 func (c finishedChart) HasGap() (hasGap bool) {
 	for _, p := range c.Periods {
 		hasGap = hasGap || p.HasGap

@@ -16,7 +16,8 @@ func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error
 	if d.HasLimits {
 		m.limitsExist.Store(true)
 	}
-	var ofLimits, waits, notes findingList // a limit's own problem must not hide behind the waits of many keys
+	// Each list is truncated separately, so that the long waits of many keys cannot push a damaged limit off the page.
+	var ofLimits, waits, notes findingList
 	for _, f := range d.Findings {
 		switch text, url, detail := r.describeLimitFinding(f); {
 		case !f.IsProblem:

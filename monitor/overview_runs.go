@@ -8,11 +8,12 @@ import (
 )
 
 const (
-	maxUntalliedRuns = 5000 // the finished runs that a page reads if engines have not tallied them
-	maxNamedFindings = 3    // of one kind, such as stopped schedules; a further finding counts the rest
+	maxUntalliedRuns = 5000 // the maximum number of finished runs that a page reads because no engine has counted them yet
+	maxNamedFindings = 3    // the maximum findings of one kind, such as stopped schedules; one more finding counts the rest
 )
 
-// readRunFindings turns each error into a finding, so that the other checks still run.
+// readRunFindings checks a queue's failing runs, schedules, limits, finished runs and indexes. It turns each error into a finding, so that
+// the other checks still run.
 func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 	if err := m.readFailures(r, data); err != nil {
 		data.FailuresUnknown = true
@@ -56,7 +57,8 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	return err
 }
 
-// addBlockedRuns adds a finding for each difference that blocks strict runs, and one for the other blocked runs.
+// addBlockedRuns adds the findings for blocked runs. Strict runs are grouped by how the deployed code differs from what they have stored,
+// and each group gets a finding with its remedy. All other blocked runs share one finding.
 func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureCounts) {
 	var strict, others []runquery.Row
 	for _, row := range failing {
@@ -80,7 +82,8 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 	l.addCount(urgencyBlocked, c.Blocked, "run is blocked by a bug", "runs are blocked by a bug", url, describeMainCause(others, true))
 }
 
-// describeMainCause returns an error of the most frequent cause among the blocked runs, or among the others.
+// describeMainCause returns an example of the most frequent error, and says how many other causes there are. It considers only the blocked
+// runs if isBlocked is true, and only the other failing runs if it is false.
 func describeMainCause(failing []runquery.Row, isBlocked bool) string {
 	rows := slices.DeleteFunc(slices.Clone(failing), func(row runquery.Row) bool { return row.Failure.IsBlocked() != isBlocked })
 	listing := causeListing[runquery.Row]{causeOf: causeOfFailingRun, groups: map[string]string{}}
@@ -135,7 +138,7 @@ func (r *pageRequest) describeSchedule(s runquery.CheckedSchedule) (text, detail
 	return subject + " is " + spellScheduleState(s.State), detail
 }
 
-// addFirst adds the first few of a kind of findings, and one that counts the rest.
+// addFirst adds the first few findings of all, followed by one finding that counts the rest.
 func (l *findingList) addFirst(all findingList, one, many, url string) {
 	if len(all) <= maxNamedFindings+1 {
 		*l = append(*l, all...)

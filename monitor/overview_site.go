@@ -39,7 +39,7 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 			problem = toPageError(errs[i])
 			summary.Findings.addPartError(m, problem)
 		}
-		if problem != nil { // a probe must not get 200 while a store or queue is unreadable
+		if problem != nil { // otherwise a health check of this page would get status 200 although a store or queue is unreadable
 			page.httpStatus = cmp.Or(page.httpStatus, problem.Code)
 		}
 		for _, f := range summary.Findings {
@@ -59,7 +59,8 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 	return page, nil
 }
 
-// readSummary reads a part's findings and figures. It returns the error of the execution store, and reads the outbox regardless.
+// readSummary reads the findings and counts of m for the site's overview. It returns only the error of the execution store. It reads the
+// outbox even after that error, and records an error of the outbox in data.
 func (m *monitor) readSummary(ctx context.Context, data *overviewPage) (err error) {
 	r := m.newPartRequest(ctx)
 	if m.executionStore != nil {
@@ -81,7 +82,8 @@ func (l *findingList) addPartError(m *monitor, p *pageError) {
 	}
 }
 
-// addUnshownParts adds the notes of the command about the parts that it has left out.
+// addUnshownParts adds a note if `mongostore monitor` could not read a store or list the queues. The command passes those facts in ctx.
+// Without the note, the page could claim that nothing is stuck.
 func (l *findingList) addUnshownParts(ctx context.Context, unreadableName string) {
 	if collection := admin.UnreadableStore(ctx); collection != "" {
 		text := "The database user may not read " + escapeAndTruncateLine(collection) + ", so " + unreadableName + " is not shown if it exists"

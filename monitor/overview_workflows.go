@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-const maxWorkflowRows = 20 // each needs two queries
+const maxWorkflowRows = 20 // each row needs two queries
 
 type workflowTable struct {
 	Rows           []*workflowRow
@@ -37,7 +37,8 @@ func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workfl
 	}
 	for _, count := range data.finished.Counts {
 		if count.Workflow != "" {
-			row := cmp.Or(byName[count.Workflow], &workflowRow{Name: count.Workflow}) // its runs may have been deleted
+			// A workflow is missing from byName if all its runs have been deleted.
+			row := cmp.Or(byName[count.Workflow], &workflowRow{Name: count.Workflow})
 			row.add(count)
 			row.durations.Add(count)
 			byName[row.Name] = row

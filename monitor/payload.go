@@ -13,7 +13,7 @@ import (
 
 // Payload is stored application data that a page is about to show.
 type Payload struct {
-	// Kind is the kind of data.
+	// Kind says what the data is, such as a state or an event.
 	Kind Kind
 	// ID is the ID of the execution or outbox event that the data belongs to.
 	ID string

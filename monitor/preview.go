@@ -21,7 +21,8 @@ func (m *monitor) previewPayload(r *pageRequest, kind Kind, executionID string, 
 		}
 		return previewText(data)
 	}
-	// Options.Payload may redact by definition ID, which a listing of entries lacks. If the ID is unknown, show nothing.
+	// Options.Payload may decide what to redact by the execution's definition ID, which a listing of entries lacks, so read it here. If that
+	// fails, show nothing, because calling Options.Payload without the ID could reveal a secret.
 	definition, known := r.definitions[executionID]
 	if !known {
 		summary, err := m.executionStore.FindSummary(r.ctx, executionID)

@@ -112,7 +112,8 @@ func serveAsset(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	setResponseHeaders(w, assetContentTypes[name])
-	// "is" holds the content hash. If it differs, the URL is for another release's file, so do not cache.
+	// The parameter "is" holds the content hash. If it differs, the page came from another release, for example during a rolling deploy. The
+	// browser must then not cache this release's file under that URL.
 	if r.query.Get("is") == assetHash(name) {
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}

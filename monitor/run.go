@@ -39,8 +39,8 @@ type runPage struct {
 	Resolvable          []callName
 	Calls               []pendingCallRow // the first pending calls, failing ones first
 	MoreCalls           int
-	LimitCalls          []pendingCallRow // the first waits for slots, which go on while other branches execute
-	Limit               callName         // of StartOptions.Ticket
+	LimitCalls          []pendingCallRow // the first few waits for slots; they can be pending while other branches execute
+	Limit               callName         // the limit of StartOptions.Ticket
 	Slots               []slotRow
 	MoreSlots           int
 	StepsByActionState  map[string][]string
@@ -67,7 +67,7 @@ type pendingCallRow struct {
 	Error        string
 	Attempts     int
 	Since, Until timeView
-	Signals      []string // the first that a Select waits for
+	Signals      []string // the first few of the signals that a Select waits for
 	MoreSignals  int
 	IsPaused     bool // the run is paused, so nothing happens at Until
 	IsOverdue    bool // an engine should have handled Until by now
@@ -78,7 +78,7 @@ type unreadSignalRow struct {
 	Payload payloadView
 }
 
-// loadRun extends the page of an execution.
+// loadRun turns the page of an execution into the page of a workflow run, by adding its steps, children and pending calls.
 func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
 	if m.runs.err != nil {
 		return page, m.runs.err
@@ -94,7 +94,8 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	} else if err != nil {
 		return page, err
 	}
-	// The children are read after the checkpoints, so that each child that has a checkpoint is found.
+	// Read the children after the checkpoints. In the other order, a child that started between the two reads would have a row in the chart,
+	// but no link.
 	if p.Family, err = m.readFamily(r, p.ID, p.Stored.ChildQueues); err != nil {
 		return page, err
 	}
@@ -115,7 +116,8 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	return page, m.readFailure(r, p)
 }
 
-// describeDamage leaves out the start of the error's text, which speaks of an execution.
+// describeDamage returns the damaged field and the reason. It leaves out the start of the error's text, which would call the run an
+// execution.
 func describeDamage(err error) string {
 	if damaged := new(mongostore.DamagedError); errors.As(err, &damaged) {
 		return "damaged field " + damaged.Field + ": " + damaged.Reason
@@ -127,7 +129,8 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.IsEditableSchedule = runformat.IsCron(p.Summary.ID, p.Summary.DefinitionID, p.Stored.Input)
 	p.IsSchedule, p.tickets, p.SignalKey = isScheduleRun(p.Inspection), ticketsByCall(p.Stored.Tickets), rand.Text()
 	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
-	// An action, such as the end of a pause, can release work that became due long ago.
+	// IsIdle makes the page warn that work is overdue. Do not warn right after an action ("done" is set): the end of a pause, for example,
+	// releases work that became due long ago, and no engine has had time to claim it.
 	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
 	p.CanResume = runquery.ResumeVerdict(runquery.ConditionOf(p.Inspection)).ChangesRun()
 	p.Rewound = r.newTimeView(p.Stored.CurrentRewind().At)
@@ -144,7 +147,8 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	}
 }
 
-// isScheduleRun is false for the run of a workflow that is only named like a schedule.
+// isScheduleRun reports whether run is the run that implements a schedule of Workflow.Schedule. It also checks the status and the input,
+// because an ordinary workflow may have a name that looks like a schedule's.
 func isScheduleRun(run *mongostore.Inspection) bool {
 	if s := run.Summary; !runformat.IsSchedule(s.ID, s.DefinitionID) || s.Status == runformat.Done {
 		return false
@@ -179,7 +183,8 @@ func (m *monitor) setRunValues(p *runPage, d *flow.Description) {
 	}
 	p.Stream, p.HidesValues = m.newStreamView(run, m.describedItems(d.Items), true), m.runs.hasCustomCodec
 	p.UnreadSignals, p.RejectedSignals = d.UnreadSignals, d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
-	// The snapshot keeps a consumed signal until the next commit. Its signals are all unread only if the counts agree.
+	// The snapshot keeps a signal that the run has read until the next commit. List its signals only if their number equals the number of
+	// unread signals. Otherwise the page could show a consumed signal as unread.
 	if d.UnreadSignals == len(s.Signals) {
 		for _, signal := range s.Signals[:min(len(s.Signals), rowsPerPreviewTable)] {
 			p.Signals = append(p.Signals, unreadSignalRow{signal.Name, m.newRunValueView(run, Step, bytesOf(signal.Payload))})
@@ -194,7 +199,8 @@ func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) pa
 	return m.newPayloadView(Payload{kind, run.ID, run.Summary.DefinitionID, data}, maxShownEntryStepOrHeaderBytes)
 }
 
-// extractCalls sets the run's delay and deadline. It returns the calls that the function has made, and the signals of each Select.
+// extractCalls separates the workflow's own calls from the pending calls that the engine adds. It sets p.Start and p.Deadline from the
+// calls that stand for StartOptions.At and Timeout, and groups the signals of each Select under the name of that Select.
 func (p *runPage) extractCalls(r *pageRequest, pending []flow.Pending) (calls []flow.Pending, signalsBySelect map[string][]string) {
 	isPending, signalsBySelect := map[string]bool{}, map[string][]string{}
 	for _, call := range pending {
@@ -257,7 +263,7 @@ type callName struct {
 	Type     runformat.CallKind
 	Name     string  // as the workflow passed it
 	Note     string  // distinguishes calls that have the same name
-	Child    runLink // set for a child; has no URL if no queue of the site holds that
+	Child    runLink // set for a child; has no URL if the child is in no queue that the monitor shows
 	LimitURL string  // set for a wait for a slot
 }
 

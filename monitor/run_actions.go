@@ -33,14 +33,15 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// The key covers the content, so that a form that is edited and submitted again sends another signal.
+		// A double click submits the same formKey twice, and must send only one signal. The deduplication key also covers the name and the
+		// payload, so that an operator who goes back, edits the form and submits it again does send another signal.
 		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, typedName, payload)))
 		return "signalled", m.runs.engine.Signal(r.ctx, run.Summary.ID, name, json.RawMessage(payload), key)
 	})
 }
 
-// resolveSignalName returns the signal that an operator means, given those that the run waits for. Any other
-// name is sent as typed, because the run may wait for it later.
+// resolveSignalName returns the awaited signal that typed names, allowing for stray spaces and quotes. It returns an error if typed differs
+// from an awaited signal only in case. It accepts any other name, because the run may wait for that signal later.
 func resolveSignalName(typed string, awaited []string) (string, error) {
 	readings := append([]string{typed}, readingsOf(typed)...)
 	for _, name := range readings {
@@ -54,7 +55,7 @@ func resolveSignalName(typed string, awaited []string) (string, error) {
 	return tidy(typed), nil
 }
 
-// signalFieldValue returns a signal's name as the form offers it. A text field cannot hold line breaks.
+// signalFieldValue returns a signal's name as the value of a form field. It escapes a name with line breaks, which a text field would drop.
 func signalFieldValue(name string) string {
 	if strings.ContainsAny(name, "\r\n") {
 		return escapeFilterValue(name)

@@ -47,7 +47,8 @@ func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 	}
 }
 
-// readFailure reads the mark by which all tools count retrying and failing runs. The status is RUNNING during each attempt.
+// readFailure sets p.Failure if the run is retrying. It reads the stored failure record, which the other pages and the command also use.
+// The status alone would not do, because a retrying run is RUNNING during each attempt.
 func (m *monitor) readFailure(r *pageRequest, p *runPage) error {
 	if p.Finished.IsSet() {
 		return nil

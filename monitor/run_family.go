@@ -14,18 +14,18 @@ const (
 	maxFamilyRows         = 60
 	maxShownChildren      = 20
 	maxShownGrandchildren = 5  // for each parent below the run
-	familyBatchSize       = 50 // the runs that one query for those reads
+	familyBatchSize       = 50 // the maximum runs in one query for grandchildren and later generations
 )
 
 // family holds the descendants of a run in all queues of the site.
 type family struct {
 	Root         *relative
 	UnreadQueues []string // the queues that could not be searched
-	AbsentQueues []string // those that may hold children, but that the site lacks
+	AbsentQueues []string // the queues that may hold children, but that the monitor does not show
 
 	page      *monitor
 	queues    []*monitor
-	found     []*relative // includes those that the tree leaves out
+	found     []*relative // all descendants that were read, including those that the tree does not show
 	byID      map[relativeID]*relative
 	shownRows int
 	isPartial bool // there may be more descendants than found holds
@@ -91,7 +91,8 @@ func (m *monitor) linkToRun(queue, id string) runLink {
 	return link
 }
 
-// readFamily reads one generation after the other. The last one only shows which runs have further children.
+// readFamily reads the descendants of a run, one generation at a time. It reads one generation more than the tree shows, so that the
+// deepest rows can say how many children they have.
 func (m *monitor) readFamily(r *pageRequest, id string, childQueues []string) (*family, error) {
 	f := &family{Root: &relative{runLink: runLink{Run: id}, queue: m, isShown: true}, page: m, queues: []*monitor{m}}
 	f.byID = map[relativeID]*relative{{m, id}: f.Root}
@@ -122,7 +123,8 @@ func (m *monitor) readFamily(r *pageRequest, id string, childQueues []string) (*
 	return f, nil
 }
 
-// searchQueue adds the children that one queue holds. It returns an error only for the page's own queue.
+// searchQueue adds the children of parents that one queue holds. It returns an error only for the page's own queue. Another queue that
+// fails is added to f.UnreadQueues, so that the run's page still loads.
 func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative) error {
 	name := describeQueueName(queue.runs.name)
 	if slices.Contains(f.UnreadQueues, name) {
@@ -141,7 +143,7 @@ func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative
 		if err == nil {
 			err = f.readChildrenOfEach(r, queue, home, shown)
 		}
-		if err == nil && len(hidden) > 0 { // their children matter only if they are blocked
+		if err == nil && len(hidden) > 0 { // the tree does not show these parents, but their children are needed to find blocked descendants
 			_, err = f.readChildren(r, queue, home, hidden, max(maxDisplayedCount-len(f.found), 1))
 		}
 	}
@@ -151,7 +153,9 @@ func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative
 	return err
 }
 
-// readChildrenOfEach continues after a parent that fills a batch, so that it cannot hide the children of the others.
+// readChildrenOfEach reads the children of parents in batches, sorted by parent. If one parent's children fill a whole batch, it skips the
+// rest of them and continues with the next parent. Otherwise a parent with thousands of children would hide the children of all later
+// parents.
 func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parents []string) error {
 	limit := familyBatchSize
 	if len(f.Root.Shown) == 0 { // the parent is the root
@@ -163,7 +167,8 @@ func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parent
 			return err
 		}
 		i := slices.Index(parents, last)
-		if i <= 0 { // otherwise its children may have been cut off by those of earlier parents, and are read again
+		// The first parent filled the batch, so skip it. If the batch ended at a later parent, the next batch reads that parent's children again.
+		if i <= 0 {
 			p := f.byID[relativeID{home, parents[0]}]
 			p.cutShort, f.isPartial, i = append(p.cutShort, queue), true, 1
 		}
@@ -172,7 +177,8 @@ func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parent
 	return nil
 }
 
-// readChildren adds up to limit runs of queue whose parents are in home. If there may be more, it returns the last parent.
+// readChildren adds up to limit children of parents to f. The children are in queue, and the parents are in home. If there may be more
+// children, it returns the ID of the parent at which the result ended.
 func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []string, limit int) (last string, _ error) {
 	rows, err := queue.runs.queries.Children(r.ctx, parents, limit)
 	if err != nil {
@@ -180,7 +186,7 @@ func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []st
 	}
 	if len(rows) == limit {
 		last = cmp.Or(rows[limit-1].ParentID, parents[0]) // a damaged run has no ParentID
-		// Nothing reads on after the children of hidden parents.
+		// The caller reads only one batch for the parents that the tree does not show, so a full batch means that f may lack descendants.
 		f.isPartial = f.isPartial || !f.byID[relativeID{home, parents[0]}].isShown
 	}
 	own, err := queue.runs.queries.WithParentIn(r.ctx, home.runs.name, rows)
@@ -188,7 +194,8 @@ func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []st
 		return "", err
 	}
 	for _, row := range rows {
-		if row.Err != nil && len(parents) == 1 && queue == home { // otherwise the parent of a damaged run is unknown
+		// A damaged run has no ParentID, so its parent is known only if the query had just one.
+		if row.Err != nil && len(parents) == 1 && queue == home {
 			row.ParentID = parents[0]
 			own = append(own, row)
 		}
@@ -201,7 +208,7 @@ func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []st
 
 func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runquery.Row) {
 	id := relativeID{queue, row.ID}
-	if parent == nil || f.byID[id] != nil { // IDs that are used again can form a cycle
+	if parent == nil || f.byID[id] != nil { // skip a run that was already added, because reused IDs can make the parents form a cycle
 		return
 	}
 	child := &relative{
@@ -211,7 +218,8 @@ func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runqu
 	f.byID[id], f.found, parent.children = child, append(f.found, child), append(parent.children, child)
 }
 
-// chooseShown gives each parent one child at a time until the tree is full, beginning with those that need attention.
+// chooseShown selects the children that the tree shows. It takes one child from each parent in turn until the tree is full, so that a large
+// family cannot crowd out the others. It takes blocked and failed children first.
 func (f *family) chooseShown(parents []*relative, depth int) {
 	parents = slices.DeleteFunc(slices.Clone(parents), func(p *relative) bool { return !p.isShown })
 	perParent := maxShownGrandchildren
@@ -250,7 +258,7 @@ func (f *family) noteOmitted(p *relative) {
 	}
 }
 
-// rank is lowest for the runs that an operator is most likely to search for.
+// rank orders children by how likely an operator is to need them: blocked or damaged runs first, then failed, unfinished and other runs.
 func (c *relative) rank() int {
 	switch {
 	case c.isBlocked() || c.Err != nil:
@@ -280,7 +288,7 @@ func (c *relative) Problem() string {
 	return ""
 }
 
-// linkToChild returns a link without a URL if no queue of the site holds the child.
+// linkToChild returns the link to a child of the root. The link has no URL if the child is in no queue that the monitor shows.
 func (f *family) linkToChild(id string) runLink {
 	for _, queue := range f.queues {
 		if child := f.byID[relativeID{queue, id}]; child != nil && child.parent == f.Root {

@@ -18,7 +18,7 @@ type streamView struct {
 	HidesValues bool // they are encoded by a custom codec
 }
 
-// itemRow is an item, or the text of several that one attempt has emitted in a row.
+// itemRow is a row of a run's stream. It holds either one item, or the joined text of consecutive items from one attempt of a step.
 type itemRow struct {
 	Step        string
 	First, Last int64 // positions
@@ -41,7 +41,8 @@ const (
 // textFields are the usual names of a piece of text. Joining other fields, such as URLs, would make them unreadable.
 var textFields = []string{"text", "delta", "content", "token", "chunk"}
 
-// textOfItem accepts a JSON string, and an object that has only one of textFields. field is empty for a string.
+// textOfItem returns the text of a stream item that is a JSON string, or an object whose only field is one of textFields. field is the name
+// of that field, or empty for a string. ok is false for any other item.
 func textOfItem(value []byte) (text, field string, ok bool) {
 	var decoded any
 	_ = json.Unmarshal(value, &decoded) // anything else is no text
@@ -56,7 +57,8 @@ func textOfItem(value []byte) (text, field string, ok bool) {
 	return text, field, ok
 }
 
-// describedItems never decodes with a custom codec, which may decrypt.
+// describedItems converts stream items for newStreamView. With a custom codec, it leaves their values empty, because the codec might
+// decrypt data that the page should not reveal.
 func (m *monitor) describedItems(described []flow.Item) (items []runlog.Item) {
 	for _, item := range described {
 		var value json.RawMessage
@@ -70,8 +72,9 @@ func (m *monitor) describedItems(described []flow.Item) (items []runlog.Item) {
 	return items
 }
 
-// newStreamView passes each item to Options.Payload, and joined text once more, because a secret may span several items.
-// If that changes the text, it stays joined regardless of joinsText.
+// newStreamView formats stream items, and joins consecutive pieces of text if joinsText is true. A secret may span several items, so
+// Options.Payload receives each item and then also the joined text. If Options.Payload changes the joined text, that text stays joined even
+// if joinsText is false, because the single items would reveal the secret.
 func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsText bool) streamView {
 	format := func(data []byte) string {
 		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
@@ -103,7 +106,7 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 		if len(row.pieces) > 1 {
 			joined := strings.Join(row.pieces, "")
 			if row.setValue(format(row.joinedItem()), true); !row.IsText || row.pieces[0] != joined {
-				row.singles = nil // they would show the text that was redacted
+				row.singles = nil // the single items would reveal the text that was redacted
 			}
 		}
 	}
@@ -112,7 +115,7 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 	}
 	for _, row := range view.Rows {
 		row.IsDiscarded = isDiscarded[row.attempt]
-		if row.IsText { // the end is the part that changes
+		if row.IsText { // truncate the beginning, because new text arrives at the end
 			text := row.pieces[0]
 			omitted := len(truncateBytes(text, max(len(text)-maxShownTextBytes, 0)))
 			row.Value = payloadView{text[omitted:], omitted}
@@ -140,12 +143,13 @@ func (row *itemRow) setValue(formatted string, mayBeText bool) {
 	row.IsText, row.Value = false, payloadView{shown, len(formatted) - len(shown)}
 }
 
-// isContinuedBy also joins the pieces that are hidden, or that Options.Payload has replaced with the same notice.
+// isContinuedBy reports whether next can be joined to row. Pieces of text can, if they have the same form. So can pieces whose values are
+// hidden, or that Options.Payload has replaced with the same notice, so that the page does not repeat that notice for every word.
 func (row *itemRow) isContinuedBy(next *itemRow) bool {
 	return row != nil && row.isPiece && next.isPiece && row.IsText == next.IsText && row.field == next.field && row.Value == next.Value
 }
 
-// joinedItem returns the row's text in the form of its items.
+// joinedItem returns the row's joined text as JSON in the same form as its items, so that Options.Payload can treat it like one item.
 func (row *itemRow) joinedItem() []byte {
 	text := strings.Join(row.pieces, "")
 	if row.field == "" {

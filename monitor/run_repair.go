@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// runRepairView is the part of a confirmationPage that previews a rewind, or the resolution of a step. Package flow makes all checks.
+// runRepairView is the part of a confirmationPage that previews a rewind, or the resolution of a step.
 type runRepairView struct {
 	runquery.Repair
 	runquery.Preview
@@ -47,7 +47,9 @@ func (m *monitor) describeRunRepair(r *pageRequest, selected []string) (*confirm
 	return page, nil
 }
 
-// performRunRepair relies on the token, which covers the exceptions: flow refuses a box that was changed after the preview.
+// performRunRepair performs a rewind or a resolve that the operator has confirmed. The form's token identifies the preview, including the
+// steps to keep. If the operator has ticked another "Keep" box since the preview, the token does not match, and package flow refuses the
+// repair.
 func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, error) {
 	args, token := parseRunRepair(r.form, selected), r.form.Get("token")
 	if token == "" || len(selected) != 1 {
@@ -66,7 +68,8 @@ func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, e
 	return map[bool]string{false: "rewound", true: "resolved"}[args.Resolves], nil
 }
 
-// explainRepairError shows flow's message, which has the remedy. advice, if any, is for an error of the database.
+// explainRepairError returns the error page for a failed repair. If package flow has refused the repair, the page shows its message, which
+// says what to do. For any other error, advice replaces the page's usual text, unless it is empty.
 func explainRepairError(err error, advice string) *pageError {
 	switch {
 	case errors.Is(err, mongostore.ErrConflict), errors.Is(err, flow.ErrFinished), errors.Is(err, flow.ErrTooManySignals):
@@ -79,7 +82,9 @@ func explainRepairError(err error, advice string) *pageError {
 	return problem
 }
 
-// setResolvable lists the steps and undos without an outcome. An action or an undo that crashes every process has no stored state.
+// setResolvable lists the steps and undos that an operator can resolve, which are those without a checkpoint. Most are in the run's stored
+// calls. An action's step or an undo that crashes the process on every attempt never gets stored there, so the function also derives those
+// names from d.Actions.
 func (p *runPage) setResolvable(d *flow.Description) {
 	names, nextUndo, hasOutcome := slices.Collect(maps.Keys(p.Stored.Calls)), "", map[string]bool{}
 	for _, cp := range d.Checkpoints {

@@ -14,7 +14,8 @@ type slotRow struct {
 	IsWaiting bool
 }
 
-// setSlots leaves out the run's own wait, which is a pending call.
+// setSlots lists the slots that the run and its steps hold, and those that its steps wait for. It leaves out the run's wait for its own
+// slot, which the page already shows as a pending call.
 func (p *runPage) setSlots() {
 	if p.Stored.Ticket.Limit != "" {
 		p.Limit = newLimitName(p.Stored.Ticket)

@@ -8,7 +8,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// jsonTextOf is empty if v is not JSON. It omits the leading whitespace with which flow marks integers.
+// jsonTextOf returns the JSON text of a stored value, or nothing if the value is not JSON. It trims the leading whitespace in which the
+// codec records which numbers were integers.
 func jsonTextOf(v runformat.Payload) []byte {
 	if v.JSON == "" && v.IsJSON {
 		return bytes.TrimSpace(v.Binary)
@@ -24,8 +25,9 @@ func bytesOf(v runformat.Payload) []byte {
 	return v.Binary
 }
 
-// expandRunValues replaces the JSON strings in a run's snapshot, or in a part of it, with their values. That is easier to read, and an
-// Options.Payload that redacts fields by name would miss them inside a string.
+// expandRunValues rewrites a run's snapshot, or a part of it, for display. The snapshot stores values such as the input as JSON text inside
+// a JSON string, and the function replaces each such string with the value itself. That is easier to read, and an Options.Payload that
+// redacts a field such as "password" by name would miss the field inside a string.
 func expandRunValues(snapshot []byte) []byte {
 	var fields map[string]json.RawMessage
 	if json.Unmarshal(snapshot, &fields) != nil {
@@ -56,7 +58,7 @@ func expandRunValue(fields map[string]json.RawMessage, name string) {
 	case json.Unmarshal(fields[name], &v) != nil:
 	case json.Valid(jsonTextOf(v)):
 		fields[name] = jsonTextOf(v)
-	case v.Binary != nil: // Options.Payload could not redact it in base64
+	case v.Binary != nil: // show only the size, because Options.Payload could not redact the value in Base64
 		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}
 }

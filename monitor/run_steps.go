@@ -40,17 +40,19 @@ type stepRow struct {
 	Gap                                    string // the time since the previous call ended, if that is notable
 }
 
-// runCall is a call that has returned, or else one that is pending, has an attempt in progress, or both.
+// runCall is one call of a run on the time axis. A call that has returned has a checkpoint. Any other call has pending, attempt or both
+// set.
 type runCall struct {
 	period
 	checkpoint  *flow.Checkpoint
 	pending     *flow.Pending
 	attempt     *flow.Attempt
 	name        string
-	isRecovered bool // its checkpoint, or the one that has begun it, is flow.Checkpoint.Recovered
+	isRecovered bool // flow.Checkpoint.Recovered is set on the call's checkpoint, or on the checkpoint of its start
 }
 
-// isWait reports whether the call has spent most of its time waiting. That is only likely for a child or a step with retries.
+// isWait reports whether the call has spent most of its time waiting, so that the time axis may shorten it. For a child or a step with
+// retries, the stored data does not say, so isWait assumes a wait if the call took long.
 func (c runCall) isWait() bool {
 	const maxWorkTime = 30 * time.Second
 	isLong := c.end.Sub(c.start) > maxWorkTime
@@ -64,12 +66,12 @@ func (c runCall) isWait() bool {
 	}
 }
 
-// callsInStartOrder returns the calls to draw on a run's time axis. It leaves out the call that started a child
-// successfully, and the record of an action, if the child or the action's step has a row of its own.
+// callsInStartOrder returns the calls to draw on a run's time axis. A child and an action each store an extra checkpoint when they begin;
+// see callBegunBy. That checkpoint is left out if the child or the action's step has its own row, so that each appears only once.
 func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 	names, recovered := map[string]bool{}, map[string]bool{}
 	for i, cp := range d.Checkpoints {
-		// At is in whole milliseconds. A finer Duration could make a step start before its predecessor.
+		// At is in whole milliseconds, so truncate Duration too. Otherwise a step could appear to start before the previous step ended.
 		start := cp.At.Add(-cp.Duration.Truncate(time.Millisecond))
 		calls = append(calls, runCall{name: cp.Name, period: period{start, cp.At}, checkpoint: &d.Checkpoints[i]})
 		if cp.Recovered {
@@ -148,7 +150,8 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	return chart, nil
 }
 
-// setGap notes the stored causes of a delay before a call. earlier holds the calls that have started before it.
+// setGap sets row.Gap if a second or more passed between the end of the previous call and the start of call. It sets row.FollowsRewind if
+// call is the first after the latest rewind. earlier holds the calls that started before call.
 func (row *stepRow) setGap(run *runPage, call runCall, earlier []runCall) {
 	var since time.Time
 	if run.Stored.Restarts == 0 {
@@ -236,13 +239,14 @@ func (m *monitor) setAction(row *stepRow, run *runPage, d *flow.Description) {
 	}
 }
 
-// setValue never decodes with a custom codec, which may decrypt. The values of Select, Now and Version are the engine's own, and
-// always JSON. Decode fails if there is no value.
+// setValue adds the stored result of a call to its row. With a custom codec, it shows no result, because the codec might decrypt data that
+// the page should not reveal. The values of Select, Now and Version are still shown, because the engine always stores them as JSON. Decode
+// fails if a checkpoint has no value.
 func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 	var winner string
 	var value json.RawMessage
 	switch {
-	case row.Type == runformat.ChildStartKind, row.Type == runformat.ActionKind: // these hold a mark and an input, and no result
+	case row.Type == runformat.ChildStartKind, row.Type == runformat.ActionKind: // these checkpoints record only a start, and have no result
 	case row.Type == runformat.SelectKind:
 		if cp.Decode(&winner) == nil {
 			row.Note = "chose " + winner

@@ -2,7 +2,8 @@ package monitor
 
 import "strconv"
 
-// maxFollowedItems is large, because a model emits about one item per word.
+// maxFollowedItems is the maximum number of items on the page of a stream. It is large, because a language model emits about one item per
+// word.
 const maxFollowedItems = 2000
 
 // streamPage shows only the stream of a run. It can reload often, because it has no form and reads no checkpoints.

@@ -4,8 +4,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// ticketsByCall returns the tickets in a run's snapshot by the names of their pending calls. Such a name cannot be parsed,
-// because both the limit and the key may contain spaces.
+// ticketsByCall maps the name of each pending call that waits for a slot to its ticket. The name contains the limit and the key, but cannot
+// be split into them, because both may contain spaces.
 func ticketsByCall(tickets []runformat.IssuedTicket) map[string]runformat.Ticket {
 	byCall := map[string]runformat.Ticket{}
 	for _, t := range tickets {
@@ -14,7 +14,8 @@ func ticketsByCall(tickets []runformat.IssuedTicket) map[string]runformat.Ticket
 	return byCall
 }
 
-// parseLimitCall links to the list of limits if the run took the ticket after the page had read its snapshot.
+// parseLimitCall returns the name and the link for a pending call that waits for a slot. If the run began to wait after the page read its
+// snapshot, the ticket is unknown, and the link leads to the list of all limits.
 func (p *runPage) parseLimitCall(name string) callName {
 	if t, ok := p.tickets[name]; ok {
 		return newLimitName(t)
@@ -28,7 +29,8 @@ type activePath struct {
 	IsLimit bool // the first pending call of a run is a wait for a slot
 }
 
-// newActivePath does not split the path into calls, because their names may contain its separator.
+// newActivePath formats the active path of an execution, which for a run lists its pending calls. It does not split the path into calls,
+// because their names may contain the separator.
 func (r *pageRequest) newActivePath(path string) activePath {
 	return activePath{escapeAndTruncateLine(path), r.showsRuns && runformat.IsLimitCall(path)}
 }

@@ -18,7 +18,8 @@ var skipOutcomes = map[runquery.Verdict]runOutcome{
 
 func needsResume(run runquery.Row) bool { return runquery.ResumeVerdict(run.Condition()).ChangesRun() }
 
-// applyVerdict retries or resumes a run that was just read. It returns ifDue if that has made the run due.
+// applyVerdict retries or resumes a run that was just read, as verdict says. It returns the outcome ifDue if the change succeeded and the
+// run is not paused.
 func (m *monitor) applyVerdict(ctx context.Context, run runquery.Row, verdict runquery.Verdict, ifDue runOutcome) (runOutcome, error) {
 	switch {
 	case run.Err != nil:

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	maxExaminedRuns   = 2000 // by one listing
-	maxFoldedChildren = 10   // of one run
+	maxExaminedRuns   = 2000 // the maximum runs that one listing examines
+	maxFoldedChildren = 10   // the maximum children listed under one run
 )
 
 // runListPage replaces executionsPage in a queue.
@@ -23,7 +23,7 @@ type runListPage struct {
 	Rows                           []runListRow
 	Pager                          paginationLinks
 	IsCutShort, IsByID, LacksIndex bool
-	RetryingURL                    string // set if the filter has the status RETRYING, which a run leaves for each attempt
+	RetryingURL                    string // set if the filter has the status RETRYING, which misses the runs that are RUNNING another attempt
 	CancelURL, ResumeURL           string // of the previews, if they are offered
 }
 
@@ -84,7 +84,8 @@ func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Runs", templateName: "runs", templateData: data}, err
 }
 
-// runFilter includes children only if f has a condition besides the period.
+// runFilter converts f to a query. If f has no condition other than the start time, the query selects only top-level runs, because the list
+// shows their children under them.
 func (f executionFilter) runFilter(now time.Time) runquery.Filter {
 	filter := runquery.Filter{Workflow: f.Definition, IDPrefix: f.Prefix, ParentID: f.Parent, Statuses: f.Statuses, Labels: f.Labels}
 	filter.TopLevel = !f.namesRuns() && len(f.Statuses) == 0
@@ -117,8 +118,8 @@ func (m *monitor) readRunListRows(r *pageRequest, runs []runquery.Row, f executi
 	return rows, err
 }
 
-// readFirstChildren returns up to maxFoldedChildren+1 children of each parent. If a query ends among the children of one parent,
-// the next one skips the rest of those.
+// readFirstChildren returns up to maxFoldedChildren+1 children of each parent. It reads them in batches, sorted by parent. Once a parent
+// has enough, the next batch starts at the next parent, so that a parent with thousands of children costs no further queries.
 func (m *monitor) readFirstChildren(ctx context.Context, parents []string) (map[string][]runquery.Row, error) {
 	const batchSize = 3 * (maxFoldedChildren + 1)
 	children := map[string][]runquery.Row{}
@@ -127,7 +128,7 @@ func (m *monitor) readFirstChildren(ctx context.Context, parents []string) (map[
 		if err != nil {
 			return nil, err
 		}
-		delete(children, parents[0]) // the previous batch may have ended with some of them
+		delete(children, parents[0]) // this batch repeats any children of the first parent that the previous batch has read
 		last := 0
 		for _, child := range batch {
 			if i, ok := slices.BinarySearch(parents, child.ParentID); ok && len(children[child.ParentID]) <= maxFoldedChildren {
@@ -176,7 +177,8 @@ func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runList
 // WaitsForSlot reports whether the run's first pending call is a wait for a slot of a limit.
 func (r runListRow) WaitsForSlot() bool { return runformat.IsLimitCall(r.ActivePath) }
 
-// describeCalls removes the counters that only distinguish the checkpoints from a list of calls.
+// describeCalls formats a list of calls for display, without the counters that only keep the names of checkpoints unique. For example,
+// "retry 2 charge" becomes "step charge", and "signal paid#1" becomes "signal paid".
 func describeCalls(calls string) string {
 	if calls == runformat.StartCall {
 		return "its start time"
@@ -184,7 +186,7 @@ func describeCalls(calls string) string {
 	return runformat.WithoutCounters(calls)
 }
 
-// describeStep is describeCalls for a column that has only steps.
+// describeStep is like describeCalls, but also removes the prefix "step", for a column that has only steps.
 func describeStep(calls string) string {
 	return strings.TrimPrefix(describeCalls(calls), runformat.StepKind.Call(""))
 }

@@ -15,7 +15,8 @@ type startPeriod struct {
 
 var presetLengths = map[string]time.Duration{"hour": time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour}
 
-// parseStartPeriod reads the query parameters "period", "from" and "until". A time replaces the preset, which the form repeats.
+// parseStartPeriod reads the query parameters "period", "from" and "until". If a time is given, it ignores the preset in "period", because
+// the form also submits the preset that was chosen before.
 func parseStartPeriod(query url.Values) (p startPeriod, err error) {
 	p.Preset = strings.ToLower(tidy(query.Get("period")))
 	if p.Preset != "" && presetLengths[p.Preset] == 0 {

@@ -55,8 +55,9 @@ func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Schedules", templateData: schedulesPage{rows, pager}}, nil
 }
 
-// readSchedulesPage lists the schedules of Workflow.Schedule, and then those of cron.Register. after is the number of the former to skip,
-// or a cursor of the latter.
+// readSchedulesPage returns one page of schedules. The schedules of Workflow.Schedule come first, and the editable ones of cron.Register
+// follow. The cursor after is either the number of the first kind to skip, or, if it begins with CronPrefix, a cursor among the editable
+// schedules.
 func (m *monitor) readSchedulesPage(r *pageRequest, after string) (page []runquery.CheckedSchedule, next string, _ error) {
 	if !strings.HasPrefix(after, runformat.CronPrefix) {
 		skip, err := strconv.Atoi(cmp.Or(after, "0"))
@@ -102,7 +103,8 @@ var spellScheduleState = strings.NewReplacer(runquery.ScheduleHeldUp, "held up",
 func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
 	runs, err := m.runs.queries.LatestRuns(r.ctx, row.Name, runsPerSchedule)
 	last := row.Last
-	if last.Equal(row.StartedAt.Round(time.Millisecond).Truncate(time.Second)) { // the schedule began then, which was no scheduled time
+	// A schedule that has started no run yet stores its own start as Last, so do not show that as a scheduled time.
+	if last.Equal(row.StartedAt.Round(time.Millisecond).Truncate(time.Second)) {
 		last = time.Time{}
 	}
 	for _, run := range runs {

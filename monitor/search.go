@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// searchPage lists the parts that have an ID. Its URLs have their scope already.
+// searchPage lists the stores and queues in which an ID was found. Its URLs already have the parameter "queue".
 type searchPage struct {
 	ID         string
 	Matches    []partLink
@@ -16,7 +16,8 @@ type searchPage struct {
 	Listings   []partLink // the search for the ID as a prefix
 }
 
-// loadSearch looks for the query parameter "id" in all parts, and opens the match if it is certainly the only one.
+// loadSearch looks for the query parameter "id" in all stores and queues. It redirects to the match if there is exactly one, and every
+// store and queue could be read.
 func (s *site) loadSearch(r *pageRequest) (loadedPage, error) {
 	data, parts := &searchPage{ID: r.query.Get("id")}, s.parts()
 	if admin.TrimInvisible(data.ID) == "" {

@@ -14,7 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// site holds the parts of a monitor, and selects one by the query parameter "queue".
+// site is the whole handler. It consists of parts, each served by a monitor: one for the store and the outbox, and one for each queue. The
+// query parameter "queue" selects the part.
 type site struct {
 	main   *monitor   // has the store and the outbox that New received; either may be missing
 	queues []*monitor // includes main if its store holds runs
@@ -42,7 +43,7 @@ func (s *site) addPart(store *mongostore.Store, opts Options) *monitor {
 	if m.runs = openRunQueue(m.executionStore); m.runs != nil {
 		name := cmp.Or(m.runs.name, unnamedQueueKey)
 		m.runs.key = name
-		for n := 2; s.queueWithKey(m.runs.key) != nil; n++ { // the engines belong to different stores
+		for n := 2; s.queueWithKey(m.runs.key) != nil; n++ { // queues of different stores can have the same name, so number them
 			m.runs.key = fmt.Sprintf("%s.%d", name, n)
 		}
 		s.queues = append(s.queues, m)
@@ -60,7 +61,7 @@ func (s *site) parts() []*monitor {
 	return append([]*monitor{s.main}, s.queues...)
 }
 
-// hasOverview reports whether the site has a part other than main, and so a first page of its own.
+// hasOverview reports whether the site has a part other than main. If so, its first page is an overview of all parts.
 func (s *site) hasOverview() bool {
 	return slices.ContainsFunc(s.queues, func(m *monitor) bool { return m != s.main })
 }
@@ -126,7 +127,7 @@ func (s *site) servePage(w http.ResponseWriter, r *http.Request, name string) {
 	}
 }
 
-// lacksPage reports whether every queue has the page, but m does not.
+// lacksPage reports whether name is a page that queues have, but that m cannot serve because it lacks the required store.
 func (m *monitor) lacksPage(name string) bool {
 	switch pageRoutes[name].navTabName {
 	case "overview", "running":
@@ -139,7 +140,8 @@ func (m *monitor) lacksPage(name string) bool {
 	return false
 }
 
-// substituteURL serves the URLs of a monitor that used to show a single queue.
+// substituteURL returns the URL to redirect to if a request names no queue, and the main part lacks the page. This keeps bookmarks working
+// when an application moves from passing one queue's store to New to using Options.Engines.
 func (s *site) substituteURL(query url.Values) string {
 	switch page := query.Get("page"); {
 	case page == "overview":
@@ -152,8 +154,8 @@ func (s *site) substituteURL(query url.Values) string {
 	return "?" + query.Encode()
 }
 
-// scopeTemplates returns templates whose links and forms stay in m. Go code builds URLs without the scope, and the templates pass
-// them to scoped.
+// scopeTemplates returns a copy of the templates whose links and forms lead to pages of m. Go code builds URLs without the parameter
+// "queue", and the templates add it by calling scoped.
 func (m *monitor) scopeTemplates() *template.Template {
 	return template.Must(templates.Clone()).Funcs(template.FuncMap{
 		"link":    func(page string, pairs ...string) string { return m.scoped(pageURL(page, pairs...)) },
@@ -164,10 +166,11 @@ func (m *monitor) scopeTemplates() *template.Template {
 	})
 }
 
-// scoped makes a result of pageURL stay in m, unless it names a queue already.
+// scoped adds m's parameter "queue" to a result of pageURL, unless the URL already names a queue.
 func (m *monitor) scoped(address string) string { return withQueue(address, m.scope) }
 
-// foreignURL makes a result of pageURL lead to m from any part. m must hold runs.
+// foreignURL makes a result of pageURL lead to m from a page of any part. Unlike scoped, it names the queue even if m is the main part. m
+// must hold runs.
 func (m *monitor) foreignURL(address string) string { return withQueue(address, m.runs.key) }
 
 func withQueue(address, key string) string {

@@ -75,7 +75,8 @@ func retryingRunsURL(workflow string) string {
 	return pageURL("stuck", "only", onlyRetrying, "definition", escapeFilterValue(workflow))
 }
 
-// stuckRunFilter leaves out the stuck entries, unless it is zero.
+// stuckRunFilter selects the rows of a queue's Stuck page. The zero value selects failing runs and stuck entries. Any other value selects
+// only runs.
 type stuckRunFilter struct{ only, workflow string }
 
 func (f stuckRunFilter) matches(item stuckItem) bool {
@@ -135,7 +136,9 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 	return loadedPage{title: title, templateName: "stuck_runs", templateData: data}, err
 }
 
-// A cursor without a prefix is one of the stuck entries, as in earlier releases. No cursor of a store has a dot.
+// The Stuck page of a queue lists failing runs and then stuck entries, so its cursor says which list it belongs to. A cursor without a
+// prefix is the store's own cursor among the entries, as in earlier releases. The prefixes cannot be confused with a store's cursor, which
+// never contains a dot.
 const (
 	failingRunsCursorPrefix = "runs."
 	firstStuckEntryCursor   = "entries."
@@ -156,7 +159,8 @@ func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (item
 	if err != nil || len(entries) == 0 {
 		return items, next, err
 	}
-	failing, _, err := m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1) // including those of earlier pages
+	// Read from the start, to include the runs on earlier pages.
+	failing, _, err := m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1)
 	isFailing := idSetOf(failing)
 	for i := range entries {
 		items = append(items, stuckItem{entry: &entries[i], isDuplicate: isFailing[admin.ExecutionIDOf(entries[i].Entry)]})

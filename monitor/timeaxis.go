@@ -59,7 +59,7 @@ const (
 	minTickDistance percent = 12
 )
 
-// newTimeAxis returns the axis for at least one period.
+// newTimeAxis returns the axis for the periods in which calls worked or waited. There must be at least one period.
 func newTimeAxis(work, waits []period) timeAxis {
 	var a timeAxis
 	for _, p := range slices.Concat(work, waits) {
@@ -105,7 +105,8 @@ type axisGap struct {
 	isWork, isBreak bool
 }
 
-// shortenWaits leaves the work at least a third of the length that is drawn to scale, however many waits there are.
+// shortenWaits marks the longest waits as breaks, until the waits that remain are at most twice as long as the work. Otherwise many waits
+// of a few minutes would shrink the bars of the steps to nothing.
 func shortenWaits(gaps []axisGap) {
 	var work, waited float64
 	var waits []time.Duration
@@ -128,7 +129,8 @@ func shortenWaits(gaps []axisGap) {
 	}
 }
 
-// shortenDominantGaps also shortens work, because a step's time includes its wait for a slot. The shortest gap stays to scale.
+// shortenDominantGaps marks a gap as a break if it is far longer than all shorter gaps together. Unlike shortenWaits, it also applies to
+// work, because a step's time includes its wait for a slot. The shortest gap always stays to scale.
 func shortenDominantGaps(gaps []axisGap) {
 	var linear []time.Duration
 	for _, gap := range gaps {

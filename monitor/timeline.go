@@ -45,7 +45,7 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		switch at := admin.ParseStepTime(e); {
 		case name == "index":
 			s.Index = formatScalar(value)
-		case i == timeIndex && !at.IsZero(): // a date under another name stays, because the name has a meaning
+		case i == timeIndex && !at.IsZero(): // this field is the step's time, which At already shows
 		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // it would only repeat the time of the commit
 		case !at.IsZero():
 			s.Fields = append(s.Fields, namedValue{name, r.newTimeView(at).Exact()})

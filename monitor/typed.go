@@ -7,9 +7,10 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// readingsOf returns the values that the text of a form field may stand for, most literal first. The first decodes
-// the text as the monitor's own links and forms encode it. A caller takes the first reading that matches stored
-// data, because a stored name may itself contain spaces or quotes.
+// readingsOf returns the values that the text of a form field may stand for. Pasted text often has stray spaces, quotes or invisible
+// characters, but a stored name may really contain those. A caller therefore takes the first reading that matches stored data. The first
+// reading undoes escapeFilterValue, which the monitor's own links and forms apply. The second is the text as typed, and later ones remove
+// more and more characters.
 func readingsOf(typed string) []string {
 	trimmed := admin.TrimInvisible(typed)
 	bare := admin.Unquote(trimmed)
