@@ -24,18 +24,14 @@ type registeredAction struct {
 }
 
 // RegisterAction adds an action to e under a name, which each run stores. A run that ends FAILED or CANCELLED, except by Engine.Terminate,
-// has undone every action that succeeded and was not kept. That holds however a deploy has changed the workflow function.
+// has undone every action that succeeded and was not made final by Keep. That holds however a deploy has changed the workflow function.
 //
-// Both functions run at least once, and each has its own IdempotencyKey. do is retried until it succeeds or returns an error wrapped by
-// mongostore.Permanent. That error must mean that no attempt with its key has an effect, even one in flight, because the action is
-// then not undone. It counts only if do returns it, and not Options.Interceptor. A result that cannot be stored is a failed attempt.
-// undo gets the input and the result of do. It is retried until it succeeds, even after Permanent.
+// Both functions execute at least once, and each has its own IdempotencyKey. do is retried until it succeeds or returns an error wrapped by
+// mongostore.Permanent. Return that error only if no attempt has an effect, even one in flight, because the action is then not undone. undo
+// gets the input and the result of do. It is retried until it succeeds, even after Permanent.
 //
 // opts takes at most one value, which applies to both functions. It may set only Timeout, Backoff and Ticket, and only those take their
-// defaults from Options.Step. If an engine lacks an open action of a run, the run is retried as if the engine lacked its workflow.
-//
-// An action costs one write and one read more than an ordinary step. If the run fails, storing the decision to undo costs one write, and so
-// does each undo. The names of all actions that a run may have to undo count toward the 16 MiB of the run's document.
+// defaults from Options.Step. See docs/flow-reference.md#open-actions.
 //
 // RegisterAction panics if an argument is nil or invalid, if another action has the name, or if Run or Drain is in progress.
 func RegisterAction[In, Out any](
@@ -90,21 +86,12 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 // Do executes the action as a step with the given name, and returns its result. name must be unique among the run's steps and actions. One
 // Action can serve many calls, each with its own name.
 //
-// Do stores in before the first attempt. Every attempt gets the stored value, also after Resume, and a cancellation ends no retries. The
-// action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached.
+// Do stores in before the first attempt, and blocks the run if in cannot be encoded in 4 MiB. Every attempt gets the stored value, also
+// after Resume, and a cancellation ends no retries.
 //
-// If the function returns an error while actions are open, it is never called again. The engine cancels the children of StartChild, and
-// then undoes the open actions, newest first. Neither a cancellation nor a timeout stops an undo. Handle.Result and a parent's Child.Wait
-// return after the last undo.
-//
-// After a deploy, the function may succeed without reaching an open action. The run is then blocked until you restore the call.
-// Without Options.Strict, Engine.Cancel or the run's timeout undoes the missed actions instead, and the run ends DONE with the function's
-// result.
-//
-// The run is also blocked, until a deploy fixes the cause, in these cases:
-//   - in cannot be encoded in 4 MiB.
-//   - A deploy has turned a begun step into an action, or the reverse.
-//   - The function succeeds with an open action, but its result cannot be stored.
+// The action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached. If
+// it returns an error while actions are open, it is never called again. The engine cancels the children of StartChild, and then undoes the
+// open actions, newest first. See docs/flow-reference.md#open-actions.
 //
 // Returns a *StepError after mongostore.Permanent, or ErrCancelled if the action has not begun.
 func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {

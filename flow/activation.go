@@ -205,8 +205,9 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.calls.noteCheckpointLocked(cp)
 }
 
-// retryTransient repeats a command of the activation during an election. Ending the activation would forget its failed attempts. The period
-// is short, because the commands of a locked run time out too, and occupy the worker meanwhile.
+// retryTransient repeats a command of the activation after a transient error, as during an election. Otherwise the error would end the
+// activation, which would lose the failed attempts that it has not committed yet. The retries end after at most half the default lease,
+// because a command also times out if a transaction has locked the run, and such a run would occupy the worker for the whole time.
 func (a *activation) retryTransient(ctx context.Context, command func() error) error {
 	return mongox.RetryTransient(ctx, min(cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), runner.DefaultLeaseFor/2), command)
 }

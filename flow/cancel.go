@@ -15,9 +15,7 @@ import (
 // is earlier. reason is empty unless Engine.CancelWith has cancelled the run. A child of StartChild inherits both from its parent. The
 // results are zero until a call of this branch has returned ErrCancelled, so they are the same on every replay.
 //
-// Processes of releases 3 and 4 do not store the time and reason when they cancel a run or its child, and they lose both values in
-// ContinueAsNew. reason is then empty. at is the deadline if the run timed out, and otherwise the moment when the run noticed the
-// cancellation.
+// If a process of an earlier release has cancelled the run, reason may be empty and at inexact.
 func (c *Context) Cancellation() (at time.Time, reason string) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
@@ -48,7 +46,8 @@ func (a *activation) cancellationOf(r *run) cancellation {
 	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), ValidIn: r.Generation})
 }
 
-// markCancelled cancels r, unless it is cancelled already. A deadline that no engine has enforced yet still came first.
+// markCancelled cancels r, unless it is cancelled already. If the run's timeout has expired before at, but no engine has noticed that yet,
+// the deadline counts as the time of the cancellation. The signals that were sent since the deadline then count as later than it.
 func (r *run) markCancelled(at time.Time, reason string) {
 	if r.Cancel {
 		return
@@ -63,8 +62,9 @@ func (r *run) markCancelled(at time.Time, reason string) {
 	r.Cancel, r.Cancelled = true, cause
 }
 
-// mustCancelBefore reports whether the named wait returns ErrCancelled instead of s, because the cancellation arrived first. Otherwise the
-// outcome would depend on whether a worker was free between the two.
+// mustCancelBefore reports whether the named wait must return ErrCancelled instead of the signal s, because the cancellation arrived first.
+// Without this rule, a run that is cancelled and then approved would see the cancellation if a worker was free in between, but the approval
+// if all workers were busy.
 func (c *Context) mustCancelBefore(r *run, s signal, name string) bool {
 	first := r.CurrentCancellation().FirstLaterSignal
 	return c.activation.opts.Strict && first > 0 && s.Number >= first && c.mustCancel(r, name)

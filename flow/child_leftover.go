@@ -12,9 +12,10 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A leftover is a child of a deleted run. A later run with the parent's ID derives the same IDs for its own children.
+// A leftover is a child whose parent has been deleted. If a new run reuses the parent's ID, ChildID returns the same IDs again, so the new
+// run's children collide with the leftovers.
 
-// createChild is like queue.create, but replaces a leftover. It returns a bug while the leftover is unfinished.
+// createChild is like queue.create, but replaces a finished leftover with the child's ID. An unfinished leftover blocks the run.
 func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	for {
 		fresh := *child // create changes its argument
@@ -31,8 +32,11 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	}
 }
 
-// isLeftover relies on Restarts, which only a deletion resets: another generation with at least this run's count is none of its
-// predecessors. Earlier releases record the count only in the suffix that ChildID appends, and the one without StartedAt has none.
+// isLeftover reports whether a deleted run with this run's ID has started child. Each restart of a run raises Restarts, and only a deletion
+// resets it. So if another generation with at least this run's count has started child, that generation belongs to a deleted run.
+//
+// Earlier releases record the count only in the suffix that ChildID appends. A run without StartedAt comes from a release that has no count
+// at all, so none of its children counts as a leftover.
 func (a *activation) isLeftover(child *run) bool {
 	r, link := a.initial, child.Parent
 	return child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&

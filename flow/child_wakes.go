@@ -8,8 +8,8 @@ import (
 
 // parentWakes lets the children of a run share the commit that wakes it. Separate commits would conflict, and be repeated many times.
 //
-// At most one wake per generation is in flight. A child takes the outcome of the first wake that begins after its result is stored, because
-// the activation that follows an earlier wake could miss the result.
+// At most one wake of a parent is in flight. A child shares only a wake that begins after the child has stored its result. If it shared the
+// wake in flight, the parent could read the results before this one was stored, and would not be woken again.
 type parentWakes struct {
 	mu     sync.Mutex
 	latest map[generationID]*parentWake // the wake that is in flight, or that waits for the one in flight
@@ -56,5 +56,6 @@ func (all *parentWakes) end(parent generationID, w *parentWake) {
 	}
 }
 
-// errWakeAborted keeps a panic, for example in Config.Logger, from passing for a successful wake.
+// errWakeAborted is the error of a wake until its function returns. If the function panics, for example in Config.Logger, the children that
+// share the wake get this error instead of assuming that the parent is awake.
 var errWakeAborted = errors.New("flow: the commit that wakes the parent has panicked")

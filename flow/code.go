@@ -34,7 +34,8 @@ func (c Code) orNil() error {
 
 const maxCodeBytes = 256
 
-// findCode returns the first Code in err. It rejects a long one, which the truncation of the stored text could cut.
+// findCode returns the first Code in err. It rejects a code over maxCodeBytes, because the stored text is truncated, and could lose the end
+// of a long code.
 func findCode(err error) (code Code, _ error) {
 	if errors.As(err, &code); len(code) > maxCodeBytes {
 		return "", invalid("Code", fmt.Sprintf("must have at most %d bytes, got %d", maxCodeBytes, len(code)))
@@ -45,7 +46,8 @@ func findCode(err error) (code Code, _ error) {
 // The code is stored as a prefix of the text, because earlier releases pass only the text from a child to its parent.
 const beforeCode, afterCode = "[flow code ", "] "
 
-// encodeFailure returns the stored text of a failure. A text that only resembles the prefix gets the empty code, so it cannot forge one.
+// encodeFailure returns the stored text of a failure. If a text without a code itself begins like the prefix, it gets a prefix with the
+// empty code. Otherwise decodeFailure would mistake the beginning of that text for a code.
 func encodeFailure(code Code, text string) string {
 	if code != "" || strings.HasPrefix(text, beforeCode) {
 		text = beforeCode + strconv.Quote(string(code)) + afterCode + text

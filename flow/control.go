@@ -13,22 +13,19 @@ import (
 
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
 
-// Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so
-// that the function can clean up. If it returns an error, the engine undoes its open actions. An executing run notices the request within
-// about a second. If the function makes no call after that, the run finishes normally. A second Cancel changes nothing.
-// If the function ignores ErrCancelled, the run continues, and ContinueAsNew ends the cancellation with a warning. Use Terminate then.
+// Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so that the function
+// can clean up. If it returns an error, the engine undoes its open actions. The children of StartChild are cancelled too, but not those of
+// RunChild.
 //
-// A running step is interrupted only if it is StepOptions.Interruptible. A step that a crashed process may have begun is attempted
-// again first. With StepOptions.MayRepeatAfterCrash, that means up to ten steps of a branch. If a deploy has changed the function,
-// the cancellation may wait until the replay has reached the stored results; see docs/design.md#cancellation. The children of
-// StartChild are cancelled too, but not those of RunChild.
+// An executing run notices the request within about a second. If the function makes no call after that, the run finishes normally. A
+// running step is interrupted only if it is StepOptions.Interruptible, and a step that a crashed process may have begun is attempted again
+// first.
 //
-// A run that is still delayed by StartOptions.At, or has never had the slot of its StartOptions.Ticket, is CANCELLED at once, and
-// its function is never called. A run that Resume has reopened still waits for its slot, because it may have effects to undo.
+// A second Cancel changes nothing. If the function ignores ErrCancelled, the run continues, and Terminate is the way to end it. See
+// docs/flow-reference.md#delivery-of-a-cancellation.
 //
-// If the function has ignored ErrCancelled, the monitor and the commands show and cancel name the call that returned it.
-//
-// Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
+// Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if id is invalid or ctx has an open
+// transaction.
 func (e *Engine) Cancel(ctx context.Context, id string) error { return e.CancelWith(ctx, id, "") }
 
 // CancelWith is like Cancel, and stores a reason for Context.Cancellation and for operators. Only the first cancellation's reason is kept.
@@ -92,7 +89,8 @@ func validateIDAndContext(ctx context.Context, id string) (context.Context, erro
 // A child notifies its parent, and a run frees its slots, once its running steps have returned. The run's children from
 // StartChild are cancelled, so they do compensate. The run's own open actions are logged, and not undone.
 //
-// Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
+// Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if id is invalid or ctx has an open
+// transaction.
 func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
@@ -146,7 +144,8 @@ func deadEntries(stored *mongostore.Inspection) (entries []mongostore.Entry) {
 // Delete removes a finished run and its checkpoints, which frees the ID. If deleting the checkpoints fails, Delete
 // returns the error, and an engine deletes them at most about a week after Options.Retention has passed. Children stay; see Erase.
 //
-// Returns ErrNotFound, or ErrConflict if the run is unfinished, or has yet to notify its parent, cancel its children or free a slot.
+// Returns ErrNotFound if the run does not exist.
+// Returns ErrConflict if the run is unfinished, or has yet to notify its parent, cancel its children or free a slot.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Delete(ctx context.Context, id string) error {
 	ctx, err := validateIDAndContext(ctx, id)

@@ -40,8 +40,9 @@ func (cronSupport) Step(c *Context, name string, fn func(context.Context) (bool,
 	return cp.Data.JSON == "true", err
 }
 
-// AwaitSignal is like SelectUntil, but ends at once if the signal is unread when the call is first reached. SelectUntil would ignore a
-// signal from a clock that is far ahead in every generation. The only error is ErrCancelled.
+// AwaitSignal is like SelectUntil, but ends at once if the signal is unread when the call is first reached. SelectUntil ignores a signal
+// whose timestamp is after the deadline, so it would never notice an edit from a sender whose clock is far ahead. The only error is
+// ErrCancelled.
 func (cronSupport) AwaitSignal(c *Context, name, signal string, until time.Time) error {
 	c.beginCall()
 	defer c.endCall()
@@ -53,9 +54,9 @@ func (cronSupport) AwaitSignal(c *Context, name, signal string, until time.Time)
 	return nil
 }
 
-// TakeSignals passes take the unread signals, which include all that were stored before readAt. The function must return ContinueAsNew
-// next. Its commit removes the taken signals, so each is either unread or part of the input, and no checkpoint is needed.
-// Returns ErrCancelled if the run is cancelled.
+// TakeSignals calls take with the unread signals, which include all that were stored before readAt. take returns how many it has applied.
+// The workflow function must return ContinueAsNew next, whose commit stores the new input and removes the applied signals. A crash
+// therefore cannot lose a signal or apply it twice, although no checkpoint is stored. Returns ErrCancelled if the run is cancelled.
 func (cronSupport) TakeSignals(c *Context, take func(unread []signal, readAt time.Time) (taken int)) error {
 	a := c.activation
 	if a.dryRuns.isActive() {

@@ -44,15 +44,14 @@ type Description struct {
 	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
 	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
 	//
-	// IgnoreCancel in Options.Step does not count. A step whose first attempt ended in a crash has left no record, and is not listed.
-	//
-	// Steps that an engine of release 3 or 4 executed are not listed either, because those releases do not record IgnoreCancel.
+	// IgnoreCancel in Options.Step does not count. A step is not listed if its first attempt ended in a crash, or if an earlier release that
+	// does not record IgnoreCancel executed it.
 	UnreachedPayments []string
 	// Period is the number of the described period, and EndedPeriods are those that Options.KeepPeriods has kept, oldest first.
 	Period       int
 	EndedPeriods []Period
-	// MissingCheckpoints is how many checkpoints of an ended period are gone, for example because an engine of release 5 has deleted them.
-	// Checkpoints and Actions are then incomplete.
+	// MissingCheckpoints is how many checkpoints of an ended period are gone, for example because an engine of an earlier release has deleted
+	// them. Checkpoints and Actions are then incomplete.
 	MissingCheckpoints int
 
 	generation generationID
@@ -94,12 +93,16 @@ type RejectedSignal struct {
 
 // Checkpoint is the stored outcome of one call.
 type Checkpoint struct {
-	// Name is "step <name>", "retry <n> <name>" for a step after Resume, "sleep <name>", "signal <name>#<k>" for
-	// the k-th wait, "start <id>", "child <id>", "retry-child <n> <id>" for a child after Resume, "select <name>",
-	// "map <name>" for the start of a Map, "now <name>" or "version". An action has "action <name>" with its input, then "step <name>",
-	// and perhaps "undo <name>". "keep <name>" lists the steps that a Keep has kept, and is named after the last.
-	// Kind is "result", "error", "signal", "timeout", "cancelled", "action" or "keep". Error is the text of the last error, for "error".
-	// It begins with the error's Code, if there is one.
+	// Name identifies the call:
+	//   - "step <name>", or "retry <n> <name>" after Resume
+	//   - for an action, "action <name>" with its input, then "step <name>", and perhaps "undo <name>"
+	//   - "keep <name>", which lists the steps that a Keep has kept, and is named after the last
+	//   - "sleep <name>", "select <name>", or "signal <name>#<k>" for the k-th wait
+	//   - for a child, "start <id>" and "child <id>", or "retry-child <n> <id>" after Resume
+	//   - "map <name>" for the start of a Map, "now <name>" or "version"
+	//
+	// Kind is "result", "error", "signal", "timeout", "cancelled", "action" or "keep". For "error", Error is the text of the last error. It
+	// begins with the error's Code, if there is one.
 	Name, Kind, Error string
 	// Attempts is the number of attempts of a step, and 0 for a wait.
 	Attempts int
@@ -140,7 +143,8 @@ const maxDescribedItems = 100
 
 // Describe reads a run and all its checkpoints, outside any transaction in ctx. That takes two round trips, unless the run is
 // executing or has a stream.
-// Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
+//
+// Returns ErrNotFound if the run does not exist, ErrDamaged if it cannot be read, and ErrInvalid if id is invalid.
 func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) {
 	if err := validateName("id", id); err != nil {
 		return nil, err

@@ -42,7 +42,7 @@ type dryRunOptions struct {
 	skipsCancelledChildren bool
 	// beginsClean makes a Map begin only the items of a clean run, instead of all that a crashed process may have begun.
 	beginsClean bool
-	// precedesReplay makes the dry run log a panic, and leave open actions to the real replay.
+	// precedesReplay is set if the real replay follows. The dry run then logs a panic, and leaves the check of open actions to that replay.
 	precedesReplay bool
 	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}

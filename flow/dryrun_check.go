@@ -13,22 +13,19 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each
-// unfinished run. It replays the function, and stops each branch at its first call without a checkpoint. So it executes no step,
-// writes nothing and does not need Run. The function's code outside steps does run.
+// CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each unfinished
+// run. It replays the function, and stops each branch at its first call without a checkpoint. So it executes no step, writes nothing and
+// does not need Run. The function's code outside steps does run.
 //
-// Returns ErrConflict if a bug would block the run, or if the replay does not reach every checkpoint, every step that has begun
-// and every call at which the run waits. That is the case after such a call was renamed or removed, or another was added before it.
-// For a suspended run, it is also a conflict if the replay stops at a call or a source of Select for which the run does not wait, as in
-// an added branch. The error names the calls. A run stores only 4 KiB of the names of its waits. Beyond that, CheckReplay may miss an
-// added wait, or a removed wait for a child or a slot. A blocked run waits only for its retry, so its former waits may not be compared.
-// A step that waits for a slot must keep the limit and the key of its Ticket. Each open action must be registered. For a run that is
-// undoing its actions, only those are checked, because its function is never called again. An added Now is no conflict, and neither is
-// an exception of Rewind that the run has yet to reach.
+// Returns ErrConflict, which names the calls or the field, in these cases:
+//   - A bug would block the run, or this engine is Strict and would block it.
+//   - The replay misses a checkpoint, a step that has begun, or a call at which the run waits. That happens after such a call was renamed
+//     or removed, or another was added before it.
+//   - A stored value would lose a field, with or without Options.Strict.
 //
-// In either mode, it is a conflict if a stored value would lose a member; see Options.Strict. If this engine is Strict, every run that it
-// would block is a conflict.
-// Returns ErrNotFound or ErrDamaged. Returns ErrInvalid if id is invalid.
+// For further conflicts and the limits of the check, see docs/flow-reference.md#conflicts-of-checkreplay.
+//
+// Returns ErrNotFound if the run does not exist, ErrDamaged if it cannot be read, and ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	if err := validateName("id", id); err != nil {
 		return err
@@ -79,7 +76,8 @@ func (a *activation) checkLoadedRun() replayReport {
 	if report.failure != nil || runformat.IsSchedule(a.initial.ID, a.initial.DefinitionID) {
 		return report
 	}
-	// Without Strict, a run goes on past a wait that a deploy has removed, and keeps its state. So only pending waits count then.
+	// Without Strict, a run continues past a wait that an earlier deploy has removed, but the wait's entry stays in Calls. That stale entry is
+	// no conflict, so a wait without a checkpoint counts only if it is still pending. The loop below adds those waits.
 	calls := slices.DeleteFunc(a.storedCalls(), func(name string) bool {
 		return !a.opts.Strict && isWaitName(name) && a.history.Get(name) == nil
 	})

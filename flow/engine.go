@@ -22,24 +22,15 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Options configures an Engine. The zero value is valid.
-//
-// The engine rounds its deadlines, and the readings of a custom clock, up to the next microsecond. After the year 2240, the rounding is
-// coarser.
+// Options configures an Engine. The zero value is valid, but set Strict in new programs.
 type Options struct {
 	// Queue names a separate set of collections, run IDs and workers. It has only ASCII letters and digits. The
 	// default is the queue without a name.
 	Queue string
-	// Strict keeps a deploy from changing what an unfinished run has done. Set it in every engine that executes the queue's runs.
-	//
-	//   - Before it continues a run, the engine replays the function without executing steps. It blocks the run if that replay misses a
-	//     stored call, as defined by Context.HasCall. The replay may take a minute, and its branches must not wait for each other.
-	//   - The engine blocks a run if decoding its input, an action's input, or the result of a step or a child would lose a JSON member
-	//     that is not empty. Signals and requests are exempt.
-	//   - A branch receives a cancellation before any signal or request that was sent after it.
-	//   - The reply of Answer counts as a call, so Engine.Resume does not retry a step whose failure the run may have reported.
-	//
-	// A blocked run begins no step and no undo, and continues once the code is fixed. See docs/flow-reference.md#strict-runs.
+	// Strict keeps a deploy from changing what an unfinished run has done. If the new code would skip a stored call, or lose a field of a
+	// stored input or result, the run is blocked until the code is fixed. To check that, the engine calls the function in a dry run before
+	// each replay, so branches must not wait for each other. A branch also receives a cancellation before any signal or request that was sent
+	// later. Set Strict in every engine that executes the queue's runs. See docs/flow-reference.md#strict-runs.
 	Strict bool
 	// Workers is the number of runs that this engine executes at once, up to 10,000. Suspended runs do not count.
 	// The default is 64.
@@ -53,15 +44,15 @@ type Options struct {
 	// A negative value keeps them forever. The shortest value among the running engines of a queue applies.
 	Retention time.Duration
 	// KeepPeriods is how many ended periods each run keeps for DescribePeriod, from 0 to 100. A period ends with ContinueAsNew, a rerun or a
-	// rewind. With the default of 0, its checkpoints are then deleted. Kept periods are deleted with their run, and no replay reads them.
-	// Set it in every engine that executes runs, because a run applies the value of the engine that executed it last.
+	// rewind. With the default of 0, its checkpoints are then deleted. Set it in every engine that executes runs, because a run applies the
+	// value of the engine that executed it last. See docs/flow-reference.md#periods.
 	KeepPeriods int
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// about LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
-	// LimitLeaseFor is how long the lease lasts under which an engine assigns the slots of a limit. If that engine crashes, the limit admits
-	// nothing for about this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default is
-	// 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
+	// LimitLeaseFor is the duration of the lease that an engine holds while it assigns the slots of a limit. If that engine crashes, the limit
+	// admits nothing for about this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default
+	// is 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
 	LimitLeaseFor time.Duration
 	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it
 	// as long-running. Set it to at least a minute more than your longest step or Parallel. It is also how long a step may
@@ -134,14 +125,11 @@ const (
 
 var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 
-// New returns an Engine that keeps its runs in the database of store. The names of its collections start with
-// Config.Prefix and "flow_", or "flow_<queue>_". New does no network I/O.
+// New returns an Engine that keeps its runs in the database of store. The names of its collections start with Config.Prefix and "flow_", or
+// "flow_<queue>_". New does no network I/O. Register the workflows and actions next, and then call Run. Closing the store also waits for
+// the engine's commands.
 //
-// Inputs, results, signals, states and replies are encoded by Config.Codec, except that a json.RawMessage is stored as JSON text.
-// Names, keys, labels, reasons and error texts are never encoded. Closing the store also waits for the engine's commands.
-//
-// With the default codec, an input or result that does not decode again is rejected, and so is any value whose big integers would be
-// rounded. A number in an any is decoded as a float64, except that an integer beyond 2^53 becomes an int64, a uint64 or a json.Number.
+// Inputs, results, signals, states and replies are encoded by Config.Codec, as JSON by default. See docs/flow-reference.md#encoding.
 //
 // Returns ErrInvalid if store is nil or belongs to an Engine, or if a field of opts is invalid.
 func New(store *mongostore.Store, opts Options) (*Engine, error) {

@@ -109,7 +109,8 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 	return levels, nil
 }
 
-// checkAndReadChildren reads the children after the check, because a run that passes the check starts no further child.
+// checkAndReadChildren checks that parent may be erased, and then reads its children. In the other order, a parent could start another
+// child and finish between the two reads, and Erase would miss that child.
 func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, queues []string) error {
 	if err := parent.loadAndCheck(ctx); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 		if parent.queue != e.queue {
@@ -147,8 +148,9 @@ func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string)
 	return children, nil
 }
 
-// checkDeletedChildren refuses if a child that the retention has deleted may have left a descendant, which would keep the customer's data.
-// Only the operator can decide that, because another customer's run may have had the deleted child's ID.
+// checkDeletedChildren returns ErrConflict if a child of parent has been deleted, as by the retention, but a run still names that child as
+// its parent. Skipping that run could leave the customer's data behind. Erasing it could destroy another customer's data, because another
+// run may have used the deleted child's ID. So the operator must decide.
 func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, queues []string) error {
 	isDeleted := map[string]bool{}
 	for _, generation := range slices.Concat(parent.Orphans, parent.KeptGenerations()) {
@@ -179,7 +181,8 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, qu
 	return err
 }
 
-// loadAndCheck loads the root before the check. If a run changes after its load, the commit in detachCheckpoints therefore fails.
+// loadAndCheck returns an error unless r may be erased. It first loads r if necessary, which is the case for the root of the tree. Because
+// the load precedes the check, a run that is resumed after the check has a newer version, and the commit in detachCheckpoints fails.
 func (r *erasedRun) loadAndCheck(ctx context.Context) error {
 	if r.Version == 0 {
 		if err := r.queue.runs.Load(ctx, r.ID, &r.run); err != nil {
@@ -196,8 +199,9 @@ func (r *erasedRun) loadAndCheck(ctx context.Context) error {
 	return err
 }
 
-// detachCheckpoints gives r an empty generation, and lists all its checkpoints and its stream as orphans. Deleting the run first would lose
-// that list in a crash. Deleting the checkpoints first would let Resume reopen a run that repeats its steps.
+// detachCheckpoints switches r to an empty generation, and lists its old generations and its stream in Orphans, for deletion. If Erase
+// deleted the run first, a crash would leave checkpoints that a repeated Erase cannot find. If it deleted the checkpoints first, Resume
+// could reopen the run, which would then repeat its steps.
 func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
 	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations())
 	if r.Stream.Exists() {
@@ -221,7 +225,8 @@ func (r *erasedRun) delete(ctx context.Context) error {
 	return r.conflictIfGone(err)
 }
 
-// conflictIfGone hides ErrNotFound for a single run, which the caller of Erase would take for the end of the whole erasure.
+// conflictIfGone turns ErrNotFound for one run into ErrConflict. The caller of Erase would take ErrNotFound to mean that nothing is left to
+// erase, although other runs of the tree may remain.
 func (r *erasedRun) conflictIfGone(err error) error {
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return fmt.Errorf("%w: run %q has changed during the erasure; repeat the erasure", mongostore.ErrConflict, r.ID)

@@ -20,8 +20,8 @@ func IdempotencyKey(ctx context.Context) string {
 // IdempotencyKey returns the key under which the described period has made or will make a call. call is the Name of a Checkpoint, a Pending
 // or an Attempt, such as "step charge", "action charge" or "undo charge". It may also name a step that the run has not reached yet.
 //
-// The result is empty if the call is no step, action or undo. It is also empty for the finished steps of a period that the Rewind of
-// release 5 has begun, because that release does not record which steps it has kept with their old keys.
+// The result is empty if the call is no step, action or undo. After a Rewind by an earlier release that does not record keys, it is also
+// empty for the period's finished steps.
 func (d *Description) IdempotencyKey(call string) string {
 	if key, isFinished := d.keysByCall[call]; isFinished {
 		return key
@@ -50,7 +50,7 @@ func (id stepID) key() string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// unknownKey is the EarlierKey of a copy whose original had an unknown key.
+// unknownKey is the EarlierKey of a checkpoint that a rewind has copied, if the step's original idempotency key was not recorded.
 const unknownKey = "unknown"
 
 // keyOfCheckpoint returns the key with which the call of cp was made, or "" if that is unknown. A checkpoint that a rewind has copied into

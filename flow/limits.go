@@ -11,33 +11,14 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// Limit restricts the runs and steps that name it in a Ticket, across all engines of a queue. Each takes a slot, and waits
-// until both quotas have one. A wait holds no goroutine and no worker, unless another branch of the run is working. A waiting branch takes
-// a free slot even while the other branches are working.
+// Limit restricts the concurrency and the rate of the runs and steps that name it in a Ticket, across all engines of a queue. Declare it in
+// Options.Limits. The zero Limit admits everything.
 //
-// Slots go to the highest priority first, then to each key in turn, and then to the oldest ticket. The zero Limit admits everything. Work
-// that gets a slot is not spread evenly over processes: one engine takes it until all its Options.Workers are busy, and only then do other
-// engines get any.
+// A run or a step starts once it has a slot, for which both quotas must have capacity. While it waits, it holds no goroutine and no worker,
+// unless another branch of the run is working. Slots go to the highest priority first, then to each key in turn, and then to the oldest
+// ticket. There is no maximum number of keys or holders.
 //
-// A paused run gets no slot, and can wait for up to Options.PollEvery after its pause has ended. A paused or dead-lettered run keeps the
-// slot of its StartOptions.Ticket, but its steps lose their slots. After a crash, a step's slot stays taken for about Options.LeaseFor. If
-// a deploy removes a limit, the tickets that already wait for it still get slots.
-//
-// There is no maximum number of keys or holders. A limit is split into many documents once it has more than 1,000 keys with recent starts,
-// 100 suspended holders of slots, or 1,000 holders in all. Earlier releases cannot serve such a limit; see
-// docs/compatibility.md#split-limits.
-//
-// At a large scale, these rules also apply:
-//   - Under a Rate, tickets also wait while about 10,000 admitted runs and steps have not yet begun.
-//   - Admission gets slower with the number of keys that have used up their quota and have waiting tickets.
-//   - On a sharded cluster, the order is approximate for a run that waits under several keys or limits.
-//   - A split limit can free a slot late. That happens if a crash or an outage follows the slot's release, if an earlier version of this
-//     library ends the run, or if the slot belongs to a step of a paused or dead-lettered run. To find these slots while tickets wait, the
-//     limit checks 200 holders every 5 s, plus 200 holders of the keys that have waiting tickets.
-//   - The monitor, `mongostore doctor` and `mongostore limits` read all holders of a limit. Of the keys that only have recent starts, they
-//     list about 10,000.
-//
-// docs/flow/limits.md is the guide.
+// docs/flow/limits.md is the guide. For pauses, crashes and large limits, see docs/flow-reference.md#slots-and-rates.
 type Limit struct {
 	// Total applies to all tickets together, and PerKey to those of each key.
 	Total, PerKey Quota
@@ -45,15 +26,12 @@ type Limit struct {
 
 // Quota is how much a Limit admits. A zero field is unlimited, and no field may be negative except in Engine.SetQuota.
 type Quota struct {
-	// Concurrency is the number of slots that may be held at once, up to 10,000. A step can exceed it only if it continues after its engine
-	// has lost the run's lease. If you set Concurrency on a limit that had none, work that has already begun is not counted, unless
-	// `mongostore limits repair` adds that work to the count.
+	// Concurrency is the number of slots that may be held at once, up to 10,000. A step can exceed it only if the step continues after its
+	// engine has lost the run's lease, or began before the limit had a Concurrency.
 	Concurrency int
-	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin
-	// at once. Each counts as its Ticket.Cost. An attempt that is repeated after a crash or a lost lease does not count again, and can exceed
-	// Rate. Set both Rate and Per, or neither.
-	// A run or attempt that has begun counts against Rate for the duration Per, plus at most Per/32. A change of the quota forgets no
-	// start that it has counted, even if it sets no Rate for a while. If Per changes, earlier starts can count longer, for one Per.
+	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin at once. Each
+	// counts as its Ticket.Cost. An attempt that is repeated after a crash or a lost lease does not count again, and can exceed Rate. Set both
+	// Rate and Per, or neither. See docs/flow-reference.md#slots-and-rates.
 	Rate int
 	Per  time.Duration
 }
@@ -69,8 +47,6 @@ type Ticket struct {
 	// Cost is how much of a Quota.Rate the run or each attempt uses, such as a number of tokens. It is from 0 to 1,000,000,000, and zero
 	// means 1. A ticket gets a slot while any of Rate is left, so no cost is too large, and a period can exceed Rate by less than one ticket's
 	// cost. Nothing is refunded. Concurrency and the order of tickets ignore costs.
-	//
-	// If a deploy raises the cost of a step that is waiting, the step pays the earlier cost and then waits again with the new one.
 	Cost int
 }
 

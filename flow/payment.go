@@ -69,8 +69,8 @@ func (a *activation) unreachedActionsLocked() (steps []string) {
 	return steps
 }
 
-// logOutcome reports the calls that a function has missed before it returned o, and the failures that the status CANCELLED hides. It is
-// not rate-limited, so no run goes unreported.
+// logOutcome logs the payments and actions that the function did not reach before it returned o, and the failed steps that the status
+// CANCELLED would hide. It bypasses the rate-limited logger, because an operator must check each such run.
 func (a *activation) logOutcome(r *run, o outcome) {
 	var payments, actions []string
 	var unreached int

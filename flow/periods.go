@@ -27,7 +27,8 @@ type Period struct {
 // DescribePeriod is like Describe, for the period with the given number. For an ended period, it sets only Summary, StartedAt, Period,
 // EndedPeriods, Checkpoints, MissingCheckpoints and Actions. Summary and EndedPeriods still describe the run as it is now.
 //
-// Returns ErrNotFound if the run does not exist or has not kept that period. Returns ErrDamaged, or ErrInvalid if id is invalid.
+// Returns ErrNotFound if the run does not exist or has not kept that period, ErrDamaged if it cannot be read, and ErrInvalid if id is
+// invalid.
 func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*Description, error) {
 	if err := validateName("id", id); err != nil {
 		return nil, err
@@ -98,12 +99,12 @@ func (e *Engine) periodsToKeep(r *run) int {
 	return e.opts.KeepPeriods
 }
 
-// raiseKeepPeriods prepares a rerun or a rewind. It never lowers the number that the workers have stored, because the command and most web
-// servers lack the option, and would delete all periods.
+// raiseKeepPeriods applies this engine's KeepPeriods to r before a rerun or a rewind, but never lowers the stored number. Otherwise a
+// rewind from the mongostore command or a web server, where the option is usually 0, would delete all periods that the workers have kept.
 func (e *Engine) raiseKeepPeriods(r *run) { r.KeepPeriods = max(r.KeepPeriods, e.periodsToKeep(r)) }
 
-// deleteOrphans deletes the generations that the run has dropped, after which the activation's commits clear the list. The process that
-// drops a generation cannot be relied on for this: it may crash, or be in a transaction that it later aborts.
+// deleteOrphans deletes the checkpoints of the generations in the run's Orphans. The activation's next commit then clears that list. The
+// process that ended a generation may not have deleted them: it may have crashed, or called Start in a transaction that could still abort.
 func (a *activation) deleteOrphans() {
 	err := a.orphanCleaner.DeleteOrphans(a.ctx, a.initial.ID, &a.initial.State)
 	a.hasDeletedOrphans = err == nil

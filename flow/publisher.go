@@ -24,8 +24,9 @@ type publication struct {
 	state      *payload
 	replies    []request // only their Signal and their answer are set
 	lastSignal int64     // the number of the signal that the latest Answer has handled
-	// isStateOlder means that the run has a state, and has not set it since the latest Answer took its signal. The function may set it after
-	// a quick step. If the reply were stored first, a caller of Ask could then read a state that lacks its request.
+	// isStateOlder means that the run has a state, but has not called SetState since the latest Answer took its request. The reply is then
+	// held back briefly, because the function may call SetState after a quick step. Otherwise the caller of Ask could get the reply, and then
+	// read a state that does not reflect its request.
 	isStateOlder bool
 }
 
@@ -69,8 +70,8 @@ func (p *publisher) releaseLocked(hasSucceeded bool) {
 	}
 }
 
-// syncRepliesLocked makes the syncer commit new replies while an attempt is running, so that Ask does not wait for a slow step. Otherwise
-// the run usually suspends at once, and that commit stores them.
+// syncRepliesLocked wakes the syncer to commit new replies if a step is executing, so that Ask does not wait for a slow step. If no step is
+// executing, the run usually suspends at once, and that commit stores the replies.
 func (p *publisher) syncRepliesLocked() {
 	if a := p.activation; len(a.attempts.running) > 0 && len(p.released.replies) > p.syncedReplyCount && !p.released.isStateOlder {
 		p.syncedReplyCount = len(p.released.replies)
@@ -78,8 +79,8 @@ func (p *publisher) syncRepliesLocked() {
 	}
 }
 
-// saveReplies commits the progress if the run lacks a released reply. While the state is older than the replies, it leaves both to the
-// watcher or the final commit.
+// saveReplies commits the activation's progress if a released reply is not stored yet. It does nothing while isStateOlder is set. The
+// periodic commit of the watcher, or the activation's final commit, then stores the reply and the state together.
 func (p *publisher) saveReplies() error {
 	isNew := func(q request) bool { return !q.IsAnswered() && p.releasedReplyLocked(q) >= 0 }
 	return p.activation.saveProgressUnless(func(r *run) (skips bool) {

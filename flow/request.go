@@ -13,20 +13,16 @@ import (
 )
 
 // Answer waits for one request from Engine.Ask, calls fn with its payload, and replies with fn's result. The wait is a WaitForSignal, with
-// the same checkpoint, timeout and errors. Unlike a step, it may be called repeatedly with one name. It also takes a signal from
-// Engine.Signal, and then discards the reply.
+// the same checkpoint and timeout. Unlike a step, Answer may be called repeatedly with one name. It also takes a signal from Engine.Signal,
+// and then discards the reply.
 //
-// fn is workflow code: every replay calls it, and it may change variables and make calls with c. The reply is stored together with the
-// state of Context.SetState, and the first stored reply is final, even if a deploy or Engine.Resume makes a replay compute another. If it
-// cannot be encoded in 64 KiB, Ask gets ErrNoReply with the cause. The replies and the state are stored in the run's own document, so any
-// process can read them without the workflow's code. The cost is that the stored replies are read and written each time that the run
-// continues.
+// fn is workflow code: every replay calls it, so its I/O belongs in steps. It may change variables and make calls with c. The first stored
+// reply is final, even if a replay computes another. If the reply cannot be encoded in 64 KiB, Ask returns ErrNoReply with the cause.
 //
-// The reply does not wait for a step that follows, so Ask can return before that step has had its effect. But if the run has a state, and
-// has not called SetState since fn began, the reply waits for up to half a second. A SetState after a quick step is then stored with it.
+// The reply does not wait for a step that follows, so Ask can return before that step has had its effect. If the run has a state, call
+// Context.SetState in fn, or the reply waits up to half a second for a newer state. See docs/flow-reference.md#replies-and-state.
 //
-// A request that WaitForSignal has taken stays unanswered until a deploy replaces that call with Answer. After Resume of a failed child,
-// the parent replays the Select that chose the child, so requests wait until the child has ended again.
+// The only errors are ErrTimeout and ErrCancelled.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
 	if fn == nil {
 		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
@@ -43,24 +39,21 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 }
 
 // Ask sends a request to a run, waits until an Answer with the same name has handled it, and decodes the result into reply, which may be
-// nil. A request is a signal, so it waits while the run is queued, paused or in a step. Ask polls as Handle.Result does after Start.
+// nil.
 //
-// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, also after
-// ContinueAsNew, a rerun or the run's end. A run keeps its latest 100 replies and those of the last minute, up to 1 MiB in all.
-// A stored request stays if ctx ends. So after ctx's error or any error of the database, repeat the call with the same key.
+// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply. The run may still apply a request after
+// ctx has ended, so after ctx's error or a database error, repeat the call with the same key. See docs/flow-reference.md#replies-and-state.
 //
-// The error says whether the request was applied:
-//   - ErrInvalid: no. An argument is invalid as for Signal, ctx has an open transaction or belongs to a step, key belongs to a request of
-//     another name, or the run cannot decode payload. In the last case the run drops the request, and a corrected one needs a new key.
-//   - ErrTooManySignals: no.
-//   - ErrNotFound: no, unless the run was deleted during the call.
-//   - ErrFinished: no, because the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still
-//     apply the request after Resume.
-//   - ErrNoReply: yes, if the error's text says that the reply could not be encoded. Otherwise read the state to find out.
-//   - ErrDamaged: yes, if the error's Field is "reply", which means that the reply does not decode. Otherwise the run is damaged.
+// These errors mean that the request was not applied:
+//   - ErrInvalid if an argument is invalid, ctx has an open transaction or belongs to a step, or key belongs to a request of another name.
+//     Also if the run cannot decode payload; a corrected request then needs a new key.
+//   - ErrTooManySignals if the run has too many unread signals or unanswered requests.
+//   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied it.
+//   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and Resume may still apply it.
 //
-// During an upgrade from release 3 or 4, a request can be left unanswered when an old process reruns the run or executes its ContinueAsNew.
-// Ask then returns ErrNoReply, but only after a new engine has executed the run.
+// After these errors, the request may have been applied:
+//   - ErrNoReply if the run has no reply for key. Read the state to find out.
+//   - ErrDamaged if the reply does not decode, or the run is damaged.
 func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key string, reply any) error {
 	ctx, err := validateWaitForRun(ctx, id)
 	if err = cmp.Or(err, validateName("key", key), validateTarget("reply", reply)); err != nil {

@@ -10,23 +10,16 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// SignalWithStart sends a signal as Engine.Signal does. In the same commit, it first starts the run if the ID has none, or replaces
-// a finished run as StartOptions.Rerun does. Otherwise it ignores in and opts. key deduplicates both the start and the signal.
+// SignalWithStart sends a signal as Engine.Signal does. In the same commit, it first starts the run if the ID has none, or replaces a
+// finished run as StartOptions.Rerun does. Otherwise it ignores in and opts. key deduplicates both the start and the signal.
 // SignalWithStart joins an open transaction in ctx.
 //
-// The signal is not lost if the run is about to finish. If the function returns or fails while such a signal is unread, the run starts
-// over: one commit finishes it and reruns it with the input and the options with which it began, before any ContinueAsNew. The new run
-// gets that signal and all later ones. Options.OnFinish reports the old run, but Handle.Result waits for the new one.
+// If the function returns or fails while the signal is unread, the run starts over with its original input and options, and receives that
+// signal and all later ones. Signals that the run has read are not delivered again, so let the steps that handle them retry. A run does not
+// start over if that could repeat forever, or for a signal that was sent before Engine.Cancel or Engine.Terminate. See
+// docs/flow-reference.md#starting-over.
 //
-// The old run's failure is logged. That run cannot be resumed, and neither List nor the monitor shows it. If it has earlier unread signals
-// from Engine.Signal, they are dropped with a warning. Signals that were read do not pass on either, so let the steps that handle them
-// retry. After Engine.Cancel or Engine.Terminate, the signals that were sent earlier start nothing.
-//
-// A run must not start over forever without progress. So the signals that were already stored when the run began make it start over only if
-// it has read at least one signal. A run that fails must have read one of those initial signals. If a run fails or times out without
-// starting over, its unread signals from SignalWithStart wait for Engine.Resume or for the next run with this ID.
-//
-// Returns ErrTooManySignals, or ErrExists if another workflow of the queue has a run with this ID.
+// Returns ErrTooManySignals if the run has too many unread signals, and ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.
 // After ErrUnknownOutcome, repeat the call with the same key.
 func (w *Workflow[In, Out]) SignalWithStart(

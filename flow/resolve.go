@@ -13,23 +13,18 @@ import (
 )
 
 // ResolveStep stores the outcome of a pending step, which is then not attempted again. call is a Pending.Name, such as "step refund" or
-// "undo charge". The step returns result, or a *StepError with the text and the Code of failure. At least one of the two must be nil.
-// A nil result is the zero value. A result of the wrong type blocks the run; Rewind it to the step, and resolve the step again.
+// "undo charge". The step returns result, or a *StepError with the text and the Code of failure. At least one of the two must be nil. A nil
+// result is the zero value, and a result of the wrong type blocks the run.
 //
-// An action's undo gets its result, and a failure means that no attempt has had an effect. An undo cannot be resolved with a failure.
+// For an action, a failure declares that no attempt has had an effect, so the action is not undone. An undo cannot be resolved with a
+// failure.
 //
-// The run must be paused as for Rewind, and stays paused. The pause is needed because an engine that is retrying a step does not read the
-// checkpoints again. Repeating the call changes nothing, so repeat it after an error of the database. A dead-lettered run also needs
-// Engine.Resume.
+// The run must be paused as for Rewind, and stays paused. A dead-lettered run also needs Engine.Resume. After a database error, repeat the
+// call, which is idempotent. See docs/repair.md#resolving-a-step.
 //
-// If you rewind to an action that you have resolved, the engine does not attempt the action. The run is blocked until you resolve the
-// action again. Once Engine.Resume has retried a failed step, the step's checkpoint is named "retry N NAME".
-//
-// An ordinary step that hangs or crashes its process is stored as pending once two deliveries of the run have failed, at the latest. Until
-// then, it may not be possible to resolve it.
-//
-// Returns ErrNotFound or ErrFinished. Returns ErrConflict if the run is not paused, is leased or is a finished child, or if the step has
-// another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open transaction, with ErrTooLarge if result exceeds 15 MiB.
+// Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrConflict if the run is not paused, is
+// leased or is a finished child, or if the step has another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open
+// transaction, with ErrTooLarge if result exceeds 15 MiB.
 func (e *Engine) ResolveStep(ctx context.Context, id, call string, result any, failure error) error {
 	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: call, Resolves: true, Result: result, Failure: failure}, "")
 }

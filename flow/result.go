@@ -18,10 +18,8 @@ type Handle[Out any] struct {
 	minVersion   int64     // Result ignores a finished run below this version, which Rerun or SignalWithStart has replaced
 }
 
-// Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at
-// once. Otherwise it polls, at intervals of about a tenth of the time waited so far, from 20 ms to 1 s. In the first 50 ms
-// after Start, an engine with few waiting callers polls as often as every 4 ms. In the first second after Start, Result does not
-// poll while this engine executes the run. It keeps waiting while the server is unavailable.
+// Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at once. Otherwise it
+// polls; see docs/flow-reference.md#polling-for-results. It keeps waiting while the server is unavailable.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
 // If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.

@@ -28,23 +28,16 @@ func (r *run) failedCalls() []stepOrChildRef {
 	return runformat.FailedCalls(r.Status, r.Outcome, r.FailedSteps, r.Failure)
 }
 
-// Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was
-// dead-lettered because it kept crashing its process. A wait that could not decode a signal tries to decode it again. For any other
-// unfinished run, Resume does nothing. It does not end a pause; use the Resume method of Engine.Store for that.
+// Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was dead-lettered because it
+// kept crashing its process. It does not end a pause; use the Resume method of Engine.Store for that.
 //
 // Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
-// All other results are kept, including those of children that finished while the run was FAILED. Given a FAILED child, Resume resumes its
-// parent, which must have failed with that child's error.
+// All other results are kept. The function must have returned the *StepError of the failed calls, wrapped or not, without making another
+// call. Its failure must not have found an action open, or cancelled a child of StartChild. Otherwise the run could repeat work that it has
+// already undone. See docs/flow-reference.md#resume.
 //
-// The function must have returned the *StepError of the failed calls, wrapped or not, without making another call, and the same must hold
-// for each failed child. Otherwise the run could repeat work that it has already undone, and Resume returns ErrFinished. If the run's
-// failure has cancelled a child of StartChild, or found an action open, Resume returns ErrFinished too. Under Options.Strict, the reply of
-// an Answer counts as a call.
-//
-// A reopened run with a StartOptions.Ticket waits for a new slot, and the run gets its whole StartOptions.Timeout again. The exception is a
-// run whose timeout has expired and may already have cancelled a call or a child. That run stays timed out.
-//
-// Returns ErrNotFound or ErrFinished. Returns ErrInvalid if id is invalid or ctx has an open transaction.
+// Returns ErrFinished if the run has finished and cannot be reopened, and ErrNotFound if it does not exist. Returns ErrInvalid if id is
+// invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {

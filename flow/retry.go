@@ -64,8 +64,9 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	}
 }
 
-// mustStoreAsPending reports whether the step may have ended two deliveries without leaving a trace in r. ResolveStep needs that trace to
-// resolve a step that hangs or kills each process. An action has its record instead.
+// mustStoreAsPending reports whether the step must be stored as pending before its next attempt. A step that hangs or kills its process
+// normally leaves no record in r, so ResolveStep could not resolve it. After two failed deliveries of the run, a step that may have caused
+// them is therefore recorded first. An action needs no such entry, because its input is stored before its first attempt.
 func (c *Context) mustStoreAsPending(r *run, s *step) bool {
 	return c.activation.event.Attempt > 2 && s.action == "" && !c.cancelGuard.allowsCancel() && !hasAttempt(r.Calls[s.checkpointName])
 }

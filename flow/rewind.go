@@ -16,36 +16,21 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Rewind drops the checkpoint with the name from, such as "step tax", and all later ones, also in other branches. It reopens a finished
-// run. Nothing is undone, and every step that then executes has a new IdempotencyKey, so effects are repeated. except names checkpoints to
-// keep, and pending waits that keep their deadlines. A step that is still retrying has no result to keep, so supply one with ResolveStep
-// before you name the step in except. Dropped signals become unread again, except from itself, and dropped children are deleted. See
-// docs/repair.md for the rules.
+// Rewind drops the checkpoint named from, such as "step tax", and all later ones, also in other branches. It reopens a finished run.
+// Nothing is undone, and every step that then executes has a new IdempotencyKey, so effects are repeated. Dropped signals become unread
+// again, except from itself, and dropped children are deleted. except names checkpoints to keep, and pending waits that keep their
+// deadlines.
 //
-// First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. Until from has a new
-// checkpoint, repeating the call changes nothing, so repeat it after an error of the database.
+// First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. After a database
+// error, repeat the call. That is safe until from has a new checkpoint. See docs/repair.md.
 //
-// These rules apply less often:
-//   - The run's published state is cleared until the run continues. A request that is handled again keeps its first reply.
-//   - A run that was started with a ticket queues for its limit again.
-//   - If you rewind to "step NAME" of a failed action, the action is retried with its stored input. To compute the input again, rewind to
-//     "action NAME".
-//   - If the start of a Map is kept, the items that may have begun can execute despite an error or a cancellation, as after a crash.
-//   - A cancelled run stays cancelled. A branch that has not received ErrCancelled may first execute its next step, and any steps that
-//     precede a checkpoint in except.
-//   - In a later rewind, a checkpoint that except has kept counts as earlier than the checkpoints of the repeated steps.
-//   - Checkpoints are dropped in the order in which they were stored. If a deploy has since moved an older one behind from, name it in
-//     except, or Options.Strict blocks the run.
-//   - A DONE run that had continued as new no longer has its first input. If it is rewound, and an unread signal of SignalWithStart later
-//     makes it start over, it uses its latest input.
+// Returns ErrConflict, with the remedy, in these cases:
+//   - The run is not paused, is leased, is a finished child or has an unfinished descendant.
+//   - An action might be repeated or left open.
+//   - The run has received ErrCancelled, and would repeat more than its last step.
 //
-// A run cannot be forked into a copy with a new ID. Signals and the run's parent would still address the old ID, and the two runs could
-// refund the same charge.
-//
-// Returns ErrConflict, with the remedy, if the run is not paused, is leased, is a finished child or has an unfinished descendant, if an
-// action might be repeated or left open, or if the run has received ErrCancelled and would repeat more than its last step.
-// Returns ErrNotFound, ErrTooManySignals, or ErrTooLarge if the run's document is full.
-// Returns ErrInvalid if an argument is invalid, id belongs to a schedule, or ctx has an open transaction.
+// Returns ErrNotFound if the run does not exist, ErrTooManySignals if it cannot hold the dropped signals, and ErrTooLarge if its document
+// is full. Returns ErrInvalid if an argument is invalid, id belongs to a schedule, or ctx has an open transaction.
 func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) error {
 	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: from, Except: except}, "")
 }
@@ -176,7 +161,8 @@ func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	return w.deleteDropped(ctx, &r)
 }
 
-// copyKept returns the kept checkpoints. Each step records its key, or Describe would report one that the service has never seen.
+// copyKept returns copies of the kept checkpoints for the new generation. Each step's copy records the idempotency key with which the step
+// executed. Otherwise Describe would derive a key from the new generation, which the service has never seen.
 func (w *rewind) copyKept() (copies []*checkpoint) {
 	for _, cp := range w.kept.All() {
 		copied := *cp

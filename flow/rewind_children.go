@@ -94,7 +94,9 @@ func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
 	return err
 }
 
-// mayStillExecute reports whether a terminated run may still be in a step. FailedIn rules that out only until Resume, which keeps it.
+// mayStillExecute reports whether r was terminated while an engine still holds its lease, and so may still be executing a step. A run whose
+// own function has failed has FailedIn set, and needs no read of the lease. Resume does not clear FailedIn, however, so a resumed run may
+// have been terminated since.
 func (q *queue) mayStillExecute(ctx context.Context, r *run) (isLeased bool, err error) {
 	if r.Status == runformat.Failed && (r.FailedIn != r.Generation || r.WasResumed()) {
 		_, isLeased, err = q.leases.CheckPause(ctx, r.ID)

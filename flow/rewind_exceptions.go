@@ -8,11 +8,13 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// An exception of Rewind is a stored call that follows a call without a checkpoint, so Options.Strict cannot require a replay to reach it.
-// Once a replay has reached it, it is an ordinary stored call again. Otherwise a later deploy could rename and repeat it.
+// An exception is a checkpoint that Rewind has kept because its argument except names it. The rewind has dropped earlier calls, so the dry
+// run of Options.Strict stops before the exception, and must not block the run for missing it. Once a replay has reached the exception,
+// Strict checks it again. Otherwise a later deploy could rename that step, and the run would repeat it.
 
-// exceptionsAfterRewind includes those of earlier rewinds, because their checkpoints count as older than the steps that were repeated. It
-// also includes one that this rewind drops, because ResolveStep may store it again behind a call without a checkpoint.
+// exceptionsAfterRewind returns the exceptions for the generation next. They include those of earlier rewinds, whose checkpoints this
+// rewind may keep although it drops the calls before them. An earlier exception stays listed even if this rewind drops its checkpoint,
+// because ResolveStep may store it again while an earlier call has no checkpoint.
 func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions {
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(w.run.CurrentExceptions().All, w.args.Except))))
 	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}

@@ -14,30 +14,20 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Schedule starts a run of w at each time that next returns, with the ID "<name>@<time in RFC 3339, UTC>" and the
-// input that in returns for that time. next gets the last scheduled time in UTC, at first the time when an engine
-// started the schedule, and must return a later one; package flow/cron makes such a function. Both functions may be
-// called concurrently, and more than once for a time. Runs may overlap; see ScheduleWith. For jitter, derive the offset
-// from the time, so that next is deterministic: the ID is what keeps a retry or a restart from starting a second run. Two engines that
-// start the run for one time also choose the same ID, so a schedule needs no leader election.
+// Schedule starts a run of w at each time that next returns. The run has the ID "<name>@<time in RFC 3339, UTC>", and the input that in
+// returns for that time. Every engine may declare the same schedule, because the ID keeps a time from getting two runs.
 //
-// Each scheduled time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed
-// while no engine was running or the schedule was paused or stopped, only the latest gets a run. If a run cannot be started, because
-// another workflow took its ID before its time or its input is invalid, the schedule is blocked until its next time. It then logs the error
-// and skips that run.
+// next gets the last scheduled time in UTC, at first the time when an engine started the schedule, and must return a later one. Package
+// flow/cron makes such a function. next should be deterministic, so derive any jitter from the time. Both functions may be called
+// concurrently, and more than once for a time.
 //
-// If a deploy changes next, the new function applies from when an engine with it starts, or within an hour after the last
-// engine with the old function has stopped. The new function's times before that moment get no run. The time for which
-// the old function was waiting gets a run if it had passed by that moment. If the new function is not deterministic, the
-// engine cannot recognize that case, and starts a run for the latest missed time instead. Functions cannot be compared, so
-// one that returns the time for which the schedule is waiting counts as unchanged, and its past times count as missed.
-// An engine logs an error if another has computed a different time, because it cannot tell such a deploy from differing time zone data.
+// Each time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed while no engine was
+// running or the schedule was paused or stopped, only the latest gets a run. Runs may overlap; see ScheduleWith.
 //
-// The schedule is itself a run, with the ID "schedule <name>", so every engine may call Schedule. To remove a
-// schedule, take it out of the code, and then Terminate and Delete that run.
+// The schedule is itself a run, with the ID "schedule <name>". To remove a schedule, take it out of the code, and then Terminate and Delete
+// that run. See docs/flow-reference.md#fixed-schedules.
 //
-// Schedule panics if name is invalid, has over 900 bytes or is taken, if a function is nil, or if Run or Drain is
-// in progress.
+// Schedule panics if name is invalid, has over 900 bytes or is taken, if a function is nil, or if Run or Drain is in progress.
 func (w *Workflow[In, Out]) Schedule(name string, next func(time.Time) time.Time, in func(time.Time) In) {
 	w.ScheduleWith(name, next, in, ScheduleOptions{})
 }
@@ -50,11 +40,9 @@ type ScheduleOptions struct {
 	// A run that never ends stops the schedule: Start.Timeout ends one that waits, but a blocked one needs a fix or
 	// Engine.Terminate. If several times pass while all workers are busy, they count as missed.
 	SkipOverlap bool
-	// CatchUp gives a run to each missed time that is at most this old, oldest first. The latest missed time gets a run at any
-	// age. Times that were missed before a deploy changed next follow the rules of Schedule.
-	//
-	// With SkipOverlap, a time waits for the previous run instead of being skipped, until it is older than CatchUp and a later
-	// time has passed. The schedule polls that run after a tenth of the wait so far, but after at least 1 s and at most 1 minute.
+	// CatchUp gives a run to each missed time that is at most this old, oldest first. The latest missed time gets a run at any age. With
+	// SkipOverlap, a time waits for the previous run instead of being skipped, until it is older than CatchUp and a later time has passed. See
+	// docs/flow-reference.md#fixed-schedules.
 	CatchUp time.Duration
 }
 

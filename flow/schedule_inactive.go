@@ -94,9 +94,6 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 // those within ScheduleOptions.CatchUp. If the schedule is not stopped, RestartSchedule does nothing. It does not end a pause;
 // use the Resume method of Engine.Store for that.
 //
-// If the Terminate of release 3 stopped the schedule, and you then changed the function that computes its start times, RestartSchedule does
-// not notice that change.
-//
 // Returns ErrNotFound if no schedule has this name. Returns ErrInvalid if name is invalid or ctx has an open transaction.
 func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 	id := runformat.SchedulePrefix + name

@@ -13,9 +13,6 @@ import (
 // errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
 // that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
 // Run and Drain do not delay any run for the indexes that serve only Stats, the monitor and the search for children to cancel.
-//
-// After an upgrade from release 3 or 4, Run builds the new indexes in the background, and Drain builds them after executing its runs. A
-// queue of release 4 lacks only the optional index run_children.
 func (e *Engine) Setup(ctx context.Context) error {
 	ctx, err := rejectOpenTransaction(ctx)
 	if err != nil {

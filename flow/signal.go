@@ -19,7 +19,7 @@ import (
 // Signal does nothing and returns nil, even if the run has finished since. After ErrUnknownOutcome, repeat the
 // call with the same key.
 //
-// Returns ErrNotFound, ErrFinished or ErrTooManySignals.
+// Returns ErrNotFound if the run does not exist, ErrFinished if it has finished, and ErrTooManySignals if it has too many unread signals.
 // Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if payload exceeds 1 MiB when encoded.
 func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key string) error {
 	s, err := e.newSignal(id, name, payload, key)

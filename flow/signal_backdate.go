@@ -8,8 +8,9 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// Backdate implements runquery.Control. It changes stored signals instead of sending one, because a sender may have repeated its signal
-// already. That late signal would hide a new one, and a later wait would take it as a duplicate.
+// Backdate implements runquery.Control. It moves the time of the run's signals with the given name back to at, so that a wait accepts them
+// as sent before its deadline. Sending a new signal with an early time would not work if the sender has already repeated its own: the late
+// signal would hide the new one, and a later wait would receive a duplicate.
 func (e engineControl) Backdate(ctx context.Context, id, name string, at time.Time) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err = cmp.Or(err, validateName("name", name)); err != nil {

@@ -14,10 +14,8 @@ import (
 //
 // The run is blocked if v cannot be encoded in 64 KiB, or if a branch of Parallel, ForEach or Map calls SetState.
 //
-// A state that is read after a reply of Answer is at least as new as that reply, except during a failover. This also holds after a deploy.
-// If the deploy adds a step or a wait, a run at the new call shows the state that was set before that call, unless that state is older than
-// a reply. If the deploy removes an Answer that has replied, the state may stay unchanged until the next reply, ContinueAsNew or the run's
-// success.
+// A state that is read after a reply of Answer is at least as new as that reply, except during a failover. See
+// docs/flow-reference.md#replies-and-state.
 func (c *Context) SetState(v any) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()

@@ -10,9 +10,9 @@ import (
 
 // StepOptions configures the attempts of a step. A zero field takes its value from Options.Step.
 type StepOptions struct {
-	// MaxAttempts is the number of attempts after which the step fails with a *StepError. By default, or if it is
-	// negative, there is no limit. An attempt that ends in a crash or a lost lease does not count, so the step can be called
-	// more often. An attempt that panics never exhausts the limit.
+	// MaxAttempts is the number of attempts after which the step fails with a *StepError. By default, or if it is negative, there is no limit.
+	// An attempt that ends in a crash or a lost lease does not count, so the step can be called more often. A step that panics is retried even
+	// beyond the limit.
 	MaxAttempts int
 	// Timeout limits the ctx of one attempt, in real time. By default, or if it is negative, there is no limit. The
 	// engine always waits for the step to return. It keeps a result that arrives late, except that of a Transaction.
@@ -20,48 +20,23 @@ type StepOptions struct {
 	// Backoff returns the delay after a failed attempt, given its number from 1. The default is a random delay (full
 	// jitter) whose limit starts at 200 ms and doubles up to 1 minute.
 	Backoff func(attempt int) time.Duration
-	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip
-	// the step nor end its retries. Set it on a step that undoes an effect, and on one whose failed attempt may have had an effect.
-	// A deploy can hide such a step from the function, so prefer RegisterAction. See Description.UnreachedPayments.
-	//
-	// If a run is cancelled after a deploy has added or removed calls, the function must still reach its stored results in order to undo them.
-	// The run may therefore execute further steps. An added sleep then ends at once, and an added wait for a signal or for a cancelled child
-	// blocks the run. The run can also be blocked if one of the further steps is new and has this option.
-	//
-	// Set the option on every step that your own code undoes. If the function also uses actions, the engine delays a cancellation only to
-	// reach the stored results of steps that have this option.
+	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip the step
+	// nor end its retries. Set it on a step that undoes an effect, on each step that your own code undoes, and on a step whose failed attempt
+	// may have had an effect. Prefer RegisterAction, because a deploy can make the function miss such a step. See
+	// docs/flow-reference.md#hand-written-compensation.
 	IgnoreCancel bool
-	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated.
-	// That takes up to about a second, or no time if this engine made the request. The engine still waits for the step and keeps its
-	// result. After any error, the step returns ErrCancelled, so set the option only if an unfinished attempt needs no undoing.
-	// IgnoreCancel turns it off. Once a branch has received ErrCancelled, only Terminate interrupts its steps.
-	//
-	// If a cancelled run repeats the step because a crashed process may have begun it, the attempt gets a ctx that has already ended.
+	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated. The engine
+	// still waits for the attempt, and keeps its result. If the interrupted attempt returns any error, the step returns ErrCancelled, so set
+	// the option only if an unfinished attempt needs no undoing. IgnoreCancel turns it off. See docs/flow-reference.md#interrupted-steps.
 	Interruptible bool
-	// MayRepeatAfterCrash lets the step return its result before the checkpoint is stored, so that consecutive steps share one
-	// write. After a crash, a lost lease or a database outage, this step and the later steps with this option may then execute
-	// again, possibly with other results, although those later steps have already seen the first results. Set it only on steps
-	// for which that is harmless, such as reads, computations, and idempotent writes whose arguments cannot change. Do not set
-	// it on a step that needs undoing: if a repeated step fails or leads to other calls, the run may not learn that it has executed.
-	//
-	// Only steps with this option act on a result that is not stored. The run waits until its checkpoints are stored before any branch begins
-	// a step without the option, a Transaction, a child or a wait, and before the run stores labels, suspends or finishes. A step's final
-	// error and a result over 64 KiB are stored before the step returns, and so is the result of every tenth step with this option in a
-	// branch. A step also waits if 100 checkpoints or 1 MiB are not yet stored.
-	//
-	// In Options.Step, the option applies to every Step and Do, and a step cannot turn it off. Transaction ignores it, and so
-	// does a step with a Ticket.
-	//
-	// The option saves nothing on a single step, and little on slow steps. It also delays a cancellation that follows a crash, or a shutdown
-	// that interrupted a step. The steps form groups of ten. The engine cannot know which steps of the current group have executed, so it
-	// finishes that group. For example, if the process crashes in the seventh of 15 such steps and the run is then cancelled, the eleventh
-	// step is the one that returns ErrCancelled.
+	// MayRepeatAfterCrash lets the step return before its checkpoint is stored, so that consecutive steps share one write. After a crash, a
+	// lost lease or a database outage, up to ten such steps of a branch may execute again, possibly with other results. Set it only where that
+	// is harmless, as for reads and computations, and never on a step that needs undoing. Transaction ignores it, and so does a step with a
+	// Ticket. See docs/flow-reference.md#shared-checkpoint-writes.
 	MayRepeatAfterCrash bool
-	// Ticket makes each attempt wait for a slot of a limit, and hold it until the attempt has ended. The wait does not count against Timeout.
-	// Engine.Cancel ends the wait, unless a crashed process may have begun the step. The run is blocked if the ticket is invalid, or names a
-	// limit that the run or an ancestor has in its StartOptions.Ticket. Each admission rewrites all tickets of the run, so let at most a few
-	// hundred branches wait at the same time, for example by using the limit of Map. Thousands of waiting branches also delay the later
-	// tickets of their key.
+	// Ticket makes each attempt wait for a slot of a Limit, and hold it until the attempt has ended. The wait does not count against Timeout.
+	// The run is blocked if the ticket is invalid, or names a limit that the run or an ancestor has in its StartOptions.Ticket. See
+	// docs/flow-reference.md#slots-and-rates.
 	Ticket Ticket
 }
 
@@ -91,16 +66,21 @@ type StepInfo struct {
 	Kept []string
 }
 
-// Step calls fn until it succeeds, stores its result, and returns the result as decoded from the checkpoint. A
-// replay returns the checkpoint without calling fn. fn runs at least once, and again after a crash, so pass
-// IdempotencyKey to whatever it changes. Its ctx ends if the lease is lost or a shutdown takes too long; see also
-// StepOptions.Interruptible.
+// Step calls fn until it succeeds, stores its result as a checkpoint, and returns the result as decoded from that checkpoint. A replay
+// returns the stored result without calling fn. Results are JSON by default, so unexported fields are lost.
+//
+// fn executes at least once, and again after an error or a crash. So pass IdempotencyKey(ctx) to the service that fn calls, which can then
+// ignore a repeated request. fn must not use c. Its ctx ends if the engine loses the run's lease or a shutdown takes too long; see also
+// StepOptions.Timeout and StepOptions.Interruptible.
 //
 // name must be unique in the run; in a loop, include the item. opts takes at most one value.
 //
-// A failed attempt is retried after a backoff, or after the delay of mongostore.RetryAfter. The step fails with a
-// *StepError after StepOptions.MaxAttempts, after an error wrapped by mongostore.Permanent, or if its result cannot
-// be encoded in 15 MiB and decoded again. The only other error is ErrCancelled.
+// By default, a failed attempt is retried forever, after a backoff or the delay of mongostore.RetryAfter. To end the retries, return
+// mongostore.Permanent(err) from fn, or set StepOptions.MaxAttempts.
+//
+// Returns a *StepError once the retries have ended, or if the result cannot be encoded in 15 MiB and decoded again. errors.Is finds none of
+// fn's errors in a StepError, except a Code. The only other error is ErrCancelled: after a database error or a shutdown, the engine
+// continues the run later.
 func Step[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name}, fn, opts)
 }
@@ -117,17 +97,14 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 	return err
 }
 
-// Transaction is a Step whose writes are applied exactly once, because they commit in one transaction with its
-// checkpoint. fn must pass its ctx to each call, use the store's client, and return every server error. It may run
-// again after a write conflict. In other respects the transaction behaves like outbox.Store.Transaction. Keep slow work out
-// of fn: the server aborts a transaction after 60 s by default, which blocks the run. A standalone server has no transactions,
-// and also blocks the run.
+// Transaction is a Step whose writes are applied exactly once, because they commit in one transaction with its checkpoint. fn must pass its
+// ctx to each call, use the store's client, and return every server error. It may run again after a write conflict. In other respects the
+// transaction behaves like outbox.Store.Transaction.
 //
-// After 2 s of write conflicts or load shedding, in real time, the engine postpones the step by 5 s. It does so earlier if Timeout is near.
-// The run frees its worker unless another branch is working, and Describe shows the error in Pending. The first 20 postponements of a
-// step do not count as attempts, although Options.Interceptor sees them. Each later one is a failed attempt with a backoff of at least 5 s.
+// Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks the run. A standalone server has no
+// transactions, and also blocks the run.
 //
-// The branches of one run have at most about maxPoolSize transactions in flight, so that the run can still renew its lease.
+// Returns the errors of Step. See docs/flow-reference.md#contended-transactions.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name, isTransaction: true}, fn, opts)
 }

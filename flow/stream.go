@@ -41,20 +41,15 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 	return Item{Position: i.Position, Attempt: i.Attempt, Step: i.Step, Discard: i.Discard, engine: e, runID: runID, data: i.Data}
 }
 
-// Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, and
-// ends when the run has finished and all its items are yielded. It may end without the items that are stored after Terminate.
-// If the run is resumed or rerun before Stream has found it finished, Stream continues with the new items.
+// Stream yields the items of a run whose Position is above after, in order and only once they are durable. It waits for more, also while
+// the server is unavailable, and ends when the run has finished and all its items are yielded. It needs neither Run nor write access.
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
-// latest n items, so -1 gives the current progress. Neither yields items from before the latest rerun. Positions restart if the
-// run is deleted and its ID is used again. An old position then yields ErrItemsExpired, unless the new stream has already reached it.
+// latest n items, so -1 gives the current progress. A reader must handle Item.Discard, which voids the items of a failed attempt. See
+// docs/flow-reference.md#reading-streams.
 //
-// Stream needs neither Run nor write access. Items that this engine writes arrive at once. For other items, Stream polls every 50 ms,
-// slowing to once a second after 5 s without an item, and all readers of an engine share these polls. A slow consumer delays nothing else,
-// and holds at most about 32 MiB. Stream keeps waiting while the server is unavailable.
-//
-// An error is the last element: ErrNotFound if the run does not exist or is deleted, ErrItemsExpired, ErrDamaged, or ctx's error.
-// It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.
+// An error is the last element: ErrNotFound if the run does not exist or is deleted, ErrItemsExpired if the next item is gone, ErrDamaged
+// if stored data cannot be read, or ctx's error. It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.
 func (e *Engine) Stream(ctx context.Context, id string, after int64) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
 		if ctx.Value(stepContextKey{}) != nil {

@@ -43,7 +43,8 @@ func (c *Context) HasCall(name string) bool {
 	return slices.ContainsFunc(names, a.isStoredCall)
 }
 
-// isStoredCall ignores Pending, which a replay clears if it ends before the wait.
+// isStoredCall reports whether the named call has a checkpoint or an attempt, or is a wait that the run has reached. A wait counts even if
+// Pending is false, because a replay that ends before it reaches the wait clears that flag.
 func (a *activation) isStoredCall(name string) bool {
 	call, hasState := a.initial.Calls[name]
 	return a.history.Get(name) != nil || hasAttempt(call) || hasState && isWaitName(name) && call.Select == ""
@@ -55,7 +56,8 @@ func (a *activation) storedCalls() []string {
 	return slices.AppendSeq(names, maps.Keys(a.history.All()))
 }
 
-// missedCalls returns those of the calls that the dry run d had to reach and has missed, and childWaitCall if it has missed a Child.Wait.
+// missedCalls returns the calls that the dry run d has not reached, apart from unreached exceptions of a rewind. It adds childWaitCall if d
+// has called Child.Wait for fewer children than the stored run has.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	waits, isExcepted := d.waits(), map[string]bool{}
 	for _, name := range a.initial.CurrentExceptions().Unreached {
@@ -90,13 +92,15 @@ func (a *activation) checkIfStrict() error {
 		dr.strictBug = a.missedCallsBug(a.missedCalls(d, calls), d.stoppedAt)
 	}
 	if dr.strictBug != nil || len(r.CurrentExceptions().Unreached) == 0 {
-		// A cancellation needs no guess, but waits for the stored calls if the real replay ranges over a Go map in another order.
+		// The dry run has found the stored calls, so a cancellation needs no further dry runs. It must still wait until the real replay has
+		// reached those calls, because a function that ranges over a Go map can make a new call first.
 		dr.cancelPlan = &cancelPlan{callsToReach: d.reached}
 	}
 	if dr.strictBug == nil {
 		return nil
 	}
-	// If the run was deleted or replaced during the read of its checkpoints, the verdict may be false.
+	// If the run was deleted or replaced while its checkpoints were being read, the dry run may have seen only some of them, and the bug would
+	// be false. Read the run again to detect that case.
 	_, err := a.view.refresh()
 	return err
 }

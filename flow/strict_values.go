@@ -24,7 +24,7 @@ type checkedValue struct {
 	typ reflect.Type
 }
 
-// markWhole exempts a result that this activation has encoded.
+// markWhole exempts cp from the check. Call it for a result that this activation has encoded, because no deploy has changed its type since.
 func (v *valueChecker) markWhole(cp *checkpoint) {
 	if v != nil {
 		v.wholeValues.Store(checkedValue{cp: cp}, true)
@@ -41,7 +41,8 @@ func decodeInput[In any](c *Context, input payload) In {
 	return in
 }
 
-// decodeCheckpoint decodes the value of cp, or returns a bug. A signal may lose members, as a webhook sends more than its reader wants.
+// decodeCheckpoint decodes the value of cp. It returns a bug if the value does not decode, or if a.values is set and decoding would lose a
+// JSON member. Signals may lose members, because a webhook usually sends more fields than the workflow declares.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
 	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
@@ -68,8 +69,8 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	return v, err
 }
 
-// checkOpenActions returns a bug if an action that may still be attempted or undone would not get its stored values whole. It needs no
-// replay, so it also covers a run that is undoing.
+// checkOpenActions returns a bug if an action may still be attempted or undone, and its stored input or result does not decode or would
+// lose a member. It does not call the workflow function, so it also covers a run that is undoing its actions.
 func (a *activation) checkOpenActions() error {
 	if a.values == nil || !a.history.HasActions() {
 		return nil

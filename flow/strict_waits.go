@@ -7,10 +7,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// No checkpoint shows that a run has reached Child.Wait, or what an unfinished Select waits for, so a strict run stores both. Otherwise a
-// deploy could make the run ignore a parcel that has shipped, and refund the order.
+// A strict run stores how many children it has waited for, and the sources of each unfinished Select, because no checkpoint shows either.
+// Otherwise a deploy could remove the source "shipped" from a waiting Select unnoticed, and the run would time out and refund an order that
+// has shipped.
 
-// childWaitCall stands for a missed Child.Wait in an error. The run stores only their number, because it may wait for thousands.
+// childWaitCall is the name under which an error reports a missed Child.Wait. The error cannot name the child: a run may wait for thousands
+// of children, so it stores only their number.
 const childWaitCall = "Child.Wait"
 
 func (a *activation) applyChildWaitsLocked(r *run) {

@@ -163,8 +163,8 @@ func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
 	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
 }
 
-// ticketMatchesStep reports whether t has the step's limit and key, and pays at least its cost. The priority is ignored, so t keeps its
-// place if that alone changes.
+// ticketMatchesStep reports whether t has the step's limit and key, and at least its cost. It ignores the priority, so a waiting step keeps
+// its place in the queue if a deploy changes only the priority.
 func ticketMatchesStep(t ticket, s *step) bool {
 	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key && limits.CostOf(t.ID) >= s.Ticket.Cost
 }

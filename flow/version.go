@@ -6,18 +6,15 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. That is the version of the
-// first process that executes the run, and not of the process that calls Start. Raise current with each change that runs in progress must
-// not get, and branch on the result. A run has version 0 if code without this call has already stored a checkpoint or a wait. A run that is
-// still in its first step has stored neither, so after a crash it gets current, like a new run. So before you change the first step, or put
-// a call ahead of it, deploy Version(c, 0) with no other change.
+// Version returns the version of the workflow's code with which the run, or its latest ContinueAsNew, began. Raise current with each change
+// that unfinished runs must not get, and branch on the result. A run has version 0 if code without this call has already stored a
+// checkpoint or a wait.
 //
-// Version must be the function's first call, and current must not be negative. If the run's version is above current, this engine's
-// code is too old. The run is then retried at intervals of up to 10 s, until another engine takes it. A function without the call
-// counts as version 0, so keep the call once you have added it.
+// Version must be the function's first call, and current must not be negative. Keep the call once you have added it, because a function
+// without it counts as version 0. If the run's version is above current, the run waits for an engine with newer code.
 //
-// The separate deploy of Version(c, 0) is unnecessary if the function begins with an action, because an action is recorded before it
-// executes.
+// A run that crashes in its first step has stored nothing, so it gets current, like a new run. Before you change the first step, or put a
+// call ahead of it, deploy Version(c, 0) with no other change. See docs/flow-reference.md#versions.
 func Version(c *Context, current int) int {
 	c.beginExclusiveUse()
 	isFirst := !c.hasMadeCall

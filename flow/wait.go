@@ -16,8 +16,7 @@ import (
 // A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals. A signal also takes
 // precedence over a cancellation, but under Options.Strict only if the signal came first.
 //
-// In a cancelled run, WaitForSignal skips a signal from Workflow.SignalWithStart, unless the signal was sent before Engine.Cancel. The
-// skipped signal stays unread, so that the run can receive it after starting over.
+// For a signal from Workflow.SignalWithStart in a cancelled run, see docs/flow-reference.md#starting-over.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {

@@ -114,8 +114,9 @@ func shortestPollInterval(sinceWrite time.Duration, awaitedRuns int) time.Durati
 	return minResultPollInterval
 }
 
-// nextPollTime adds about a tenth of the time waited to now. It rounds the result, so that waiters load together, and share commands. Their
-// callers then also start their next runs together, and those runs share the commands of all their steps.
+// nextPollTime returns the time of the next poll: now plus about a tenth of the time waited. It rounds that time, so that concurrent
+// waiters poll at the same moment and share one read. Callers that start another run after each result then also start together, so the
+// writes of those runs can be batched too.
 func nextPollTime(now time.Time, waited, shortest time.Duration) time.Time {
 	interval := min(max(waited/10, shortest), maxResultPollInterval)
 	unit := maxResultPollInterval

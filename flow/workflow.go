@@ -14,8 +14,11 @@ type Workflow[In, Out any] struct {
 // workflowFunc decodes a run's input, calls the user's function and encodes its result. It is nil in a process that only starts runs.
 type workflowFunc func(c *Context, input payload) (payload, error)
 
-// Register adds a workflow to e under a name, which each run stores. fn may be nil in a process that only starts
-// runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s until another engine takes it.
+// Register adds a workflow to e under a name, which each run stores. Call it before Engine.Run. fn must follow the package's rules of
+// determinism. A run ends DONE with fn's result, or FAILED with fn's error, or CANCELLED if that error is ErrCancelled.
+//
+// fn may be nil in a process that only starts runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s
+// until another engine takes it.
 //
 // Register panics if name is invalid or taken, or if Run or Drain is in progress.
 func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, error)) *Workflow[In, Out] {

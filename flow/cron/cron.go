@@ -1,5 +1,13 @@
-// Package cron starts workflow runs by cron expressions. Register adds schedules that can change at run time, such as one for each
-// customer. For a schedule that is fixed in the code, Parse returns the function next that flow's Workflow.Schedule takes.
+// Package cron starts workflow runs by cron expressions. [Register] adds schedules that can change at run time, such as one for each
+// customer:
+//
+//	reports := cron.Register(e, "reports", report, func(customer string, at time.Time) (string, flow.StartOptions) {
+//		return customer, flow.StartOptions{} // the input and the options of a run of the workflow report
+//	})
+//	err := reports.Set(ctx, "acme", cron.Spec{Cron: "0 7 * * MON", Zone: "Europe/Berlin"})
+//
+// For a schedule that is fixed in the code, [Parse] returns the function next that [flow.Workflow.Schedule] takes. docs/flow/schedules.md
+// is the guide.
 //
 // It is a separate package so that only its users build its parser, github.com/robfig/cron.
 package cron
@@ -16,24 +24,19 @@ import (
 	robfig "github.com/robfig/cron/v3"
 )
 
-// Parse returns a function that returns the first time after its argument at which spec matches the clock in loc. The
-// result is in loc. The function is safe for concurrent use.
+// Parse returns a function that returns the first time after its argument at which spec matches the clock in loc. The result is in loc. The
+// function is safe for concurrent use.
 //
-// spec has five fields: minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of week (0-7 or
-// SUN-SAT; both 0 and 7 are Sunday). A field is a list, such as "1,15", of values, ranges such as "MON-FRI", and "*" or its
-// synonym "?". Each may have a step, as in "*/15" or "9-17/2"; "5/15" runs from 5 to the end of the field, which for
-// days of the week is Saturday. Sunday may also end a range, as in "SAT-SUN". Names ignore case.
-// spec may instead be one of @yearly, @annually, @monthly, @weekly, @daily, @midnight and @hourly.
+// spec has five fields: minute (0-59), hour (0-23), day of month (1-31), month (1-12 or JAN-DEC) and day of week (0-7 or SUN-SAT; both 0
+// and 7 are Sunday). A field is a list, such as "1,15", of values, ranges such as "MON-FRI", and "*". Each may have a step, as in "*/15" or
+// "9-17/2". If neither day field is "*", a day matches if either field does. spec may instead be one of @yearly, @annually, @monthly,
+// @weekly, @daily, @midnight and @hourly.
 //
-// If neither day field is "*", a day matches if either field does. That includes a field such as "*/2", as in Kubernetes and
-// unlike in Vixie cron.
+// When the clock changes, skipped times run once, at the end of the gap, and repeated times run only the first time. An expression that
+// matches all 24 hours follows real time instead. See docs/flow-reference.md#cron-expressions.
 //
-// When the clock changes, skipped times run once, at the end of the gap, and repeated times run only the first time. That
-// includes hours such as "*/2". An expression that matches all 24 hours follows real time instead: it runs in both
-// occurrences of a repeated hour, and does not make up for a skipped one.
-//
-// Returns a *mongostore.ValidationError if loc is nil, or if spec is malformed, never matches or has over 1,024 bytes. It also
-// rejects a step that is longer than its field, such as "*/90" for minutes, a "TZ=" prefix, and @every.
+// Returns a *mongostore.ValidationError if loc is nil, or if spec is malformed, never matches or has over 1,024 bytes. It also rejects a
+// step that is longer than its field, such as "*/90" for minutes, a "TZ=" prefix, and @every.
 func Parse(spec string, loc *time.Location) (next func(time.Time) time.Time, err error) {
 	parsed, err := parseSpec(spec)
 	if err != nil {

@@ -48,7 +48,8 @@ func (s *Schedules) execute(c *flow.Context, input json.RawMessage) (json.RawMes
 	return nil, flow.ContinueAsNew(toJSON(state))
 }
 
-// startUnlessOverlapping may be repeated, because the run's ID contains its time.
+// startUnlessOverlapping starts the run for state.Due, unless SkipOverlap is set and the previous run is unfinished. A retry starts no
+// second run, because the run's ID contains its time.
 func (s *Schedules) startUnlessOverlapping(ctx context.Context, id string, state runformat.CronState) (hasStarted bool, _ error) {
 	if state.SkipOverlap && !state.LastRun.IsZero() {
 		var previous struct{ mongostore.Header }
@@ -90,7 +91,8 @@ func advance(state *runformat.CronState, signals []runformat.Signal, now time.Ti
 
 func isDue(s *runformat.CronState, at time.Time) bool { return !s.Next.IsZero() && !s.Next.After(at) }
 
-// applyEdit never moves s.After back. An edit from a slow transaction or clock could otherwise add runs before one that has started.
+// applyEdit makes spec the schedule's spec from the time at, but never moves s.After back. Otherwise an edit with an old timestamp, as from
+// a slow transaction, could start runs for times before the schedule's latest run.
 func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) error {
 	s.CronSpec, s.After, s.Next = spec, later(s.After, at).UTC(), time.Time{}
 	if spec.Cron == "" { // forget the last run, as the schedule does if its own run finishes before the next edit

@@ -21,8 +21,7 @@ type Spec struct {
 	// Cron is an expression as for Parse, such as "0 7 * * MON-FRI". Zone is a name for time.LoadLocation, such as "Europe/Berlin". The
 	// default is UTC. "Local" is invalid, because it differs between machines.
 	//
-	// An engine that lacks the zone blocks the schedule. If no engine has applied the spec yet, another edit ends that block, and the times
-	// in between get no run. Otherwise install the zone, or cancel the schedule's run and call Set.
+	// An engine that lacks the zone blocks the schedule. See docs/flow-reference.md#editable-schedules.
 	Cron, Zone string
 	// SkipOverlap skips and logs a time if the schedule's previous run is unfinished when the new run would start. A deleted run counts as
 	// finished. A schedule that is set again after Delete or a cancellation has no previous run.
@@ -52,10 +51,8 @@ const maxNameBytes = 400
 // A schedule misses times while no engine is running, all workers are busy or it is paused. Of the times that it has missed between two
 // edits, only the latest gets a run.
 //
-// Each schedule is itself a run, "cron <name>/<ID>", of the workflow "cron <name>". Cancelling or terminating that run deletes the
-// schedule. If a start fails, for example because in panics or sets StartOptions.Rerun, the run's call "step start" is retried, and counts
-// in Stats.Failing after Options.StuckAfter. Edits wait meanwhile. To skip that time, resolve the step without a result. Options.Step,
-// Options.Interceptor and Options.OnFinish do not apply to the schedule's run.
+// Each schedule is itself a run, "cron <name>/<ID>". Cancelling or terminating that run deletes the schedule. See
+// docs/flow-reference.md#editable-schedules.
 //
 // Register panics if name is invalid or taken, has a "/" or over 400 bytes, if w is not registered in e, or if Run or Drain is in progress.
 func Register[In, Out any](
@@ -89,9 +86,8 @@ func Register[In, Out any](
 // Set creates or changes the schedule with an ID, which is UTF-8 without NUL, of 1 to 400 bytes. It needs no running engine, and joins an
 // open transaction in ctx. It does not end an operator's pause.
 //
-// spec governs the times after the call, by Config.Clock. The previous spec governs all earlier times, even if their runs start late. It
-// also governs a time for which an engine has chosen a run before the call or its transaction has committed. Setting the same spec again
-// neither adds nor loses a run. If the caller's clock is ahead, the edit and later ones apply late, but by the schedule's next time.
+// spec governs the times after the call, by Config.Clock. The previous spec governs all earlier times, even if their runs start late.
+// Setting the same spec again neither adds nor loses a run. See docs/flow-reference.md#editable-schedules.
 //
 // Returns ErrInvalid if id or spec is invalid, and ErrExists if a run of another workflow has the ID of the schedule's own run.
 // Returns flow.ErrTooManySignals if 1,000 edits of the schedule are waiting for an engine. After ErrUnknownOutcome, repeat the call.
