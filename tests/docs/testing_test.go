@@ -46,6 +46,7 @@ func TestTestingPage(t *testing.T) {
 			shop = strings.Replace(shop, before, after, 1)
 			write("shop.go", shop)
 		case "sh":
+			goCommand(t, module, server, strings.Fields(tidy)...)
 			goCommand(t, module, server, strings.Fields(strings.TrimPrefix(text, "go "))...)
 		case "text":
 			failures++
