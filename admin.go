@@ -124,7 +124,8 @@ func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, comp
 	return st, pending <= limit, wrapDriverError("count dead letters", "", err)
 }
 
-// ActiveStats is a cheaper Stats for a queue of runs. It leaves out the runs that only wait for a later timer.
+// ActiveStats is a cheaper Stats for a store that holds package flow's runs. It leaves out the runs that only wait for
+// a later timer.
 func (q adminQueries) ActiveStats(ctx context.Context) (Stats, error) {
 	return q.countPendingAndDead(withoutSession(ctx), q.documentRules.CountActive(q.now()))
 }

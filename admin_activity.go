@@ -49,7 +49,8 @@ func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bso
 	return docs, complete, nil
 }
 
-// findActive reads the first limit executions for which since reports true, ordered by the time that it returns.
+// findActive reads up to limit of the executions that scanActivity finds. since selects an execution and returns its
+// sort time; the earliest come first. The bool is false if more executions may match.
 func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fields bson.D, since func(bson.Raw) (float64, bool)) ([]bson.Raw, bool, error) {
 	oldestFirst := func(docs []bson.Raw) []bson.Raw {
 		docs = slices.DeleteFunc(docs, func(doc bson.Raw) bool { _, ok := since(doc); return !ok })
@@ -97,8 +98,9 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.
 	return leased, complete, wrapDriverError("list leased executions", "", err)
 }
 
-// Paused returns up to limit paused executions, longest paused first. Unlike List, it reads at most 500 of them. It can
-// also miss one whose due_at a commit has lowered, until a relay restores that field.
+// Paused returns up to limit paused executions, longest paused first. Unlike List, it reads at most 500 of them. It
+// finds them by the special due_at that a pause stores, so it can miss an execution whose due_at a commit has lowered,
+// until a relay restores that field.
 func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, err error) {
 	docs, _, err := q.findActive(withoutSession(ctx), q.now(), limit, document.RowFields, document.PausedSince)
 	for _, doc := range docs {
@@ -145,11 +147,13 @@ func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit 
 const maxDescendantDepth = 10
 
 // FindBlockedDescendants returns up to limit blocked descendants (children, grandchildren and so on) of an execution. A
-// descendant is blocked if it has a dead letter, is stuck or paused, or is a retrying run; isRetrying is nil
-// unless the store holds runs. Those with dead letters come first, then the closest generations.
+// descendant is blocked if it has a dead letter, is stuck or paused, or is a run for which isRetrying returns true.
+// isRetrying is nil unless the store holds runs. Descendants with dead letters come first, then the closest
+// generations.
 //
-// The bool is false if there may be more. The search ends after 1,000 descendants or ten generations. It then reads up
-// to 1,000 executions each that have dead letters, are stuck or are paused, and adds those whose parent it has found.
+// The bool is false if there may be more. The search stops after 1,000 descendants or ten generations. In that case, it
+// also reads up to 1,000 executions with dead letters, 1,000 stuck ones and 1,000 paused ones, and adds those whose
+// parent it has found.
 func (q adminQueries) FindBlockedDescendants(
 	ctx context.Context, id string, isRetrying func(*Inspection) bool, limit int,
 ) ([]*Inspection, bool, error) {
@@ -175,7 +179,7 @@ func (q adminQueries) FindBlockedDescendants(
 		}
 	}
 	for i, candidate := range slices.Concat(dead, others) {
-		if len(found) >= limit || i >= 2*limit { // stuck_at can be stale, so allow for some that are not blocked
+		if len(found) >= limit || i >= 2*limit { // stuck_at can be stale, so inspect up to twice as many candidates as needed
 			return found, false, nil
 		}
 		in, err := q.Inspect(ctx, candidate)

@@ -41,22 +41,21 @@ const (
 	maxClaimAttempts     = 4    // attempts to get a lease while other claimers compete for the same executions
 )
 
-// Claim leases up to opts.Limit due executions, starting with those that have been due longest. If nothing is
-// due, it returns no leases and no error. Two claimers never hold the same execution at once, provided their
-// clocks differ by at most a quarter of opts.LeaseFor. A malformed entry is dead-lettered at once, with the
-// reason, and reported to Config.OnDamaged. Claim normally takes two round trips. Among executions with the same due time,
-// the order is unspecified.
+// Claim leases up to opts.Limit due executions, normally those that have been due longest. If nothing is due, it
+// returns no leases and no error. Use it for your own delivery loop; most programs use a [Relay] instead.
 //
-// Two cases change that order. If another claimer wins an execution, the Store avoids further collisions by
-// claiming from further back in the queue for up to 5 s. If a claim times out because a transaction has
-// locked an execution, the Store prefers other executions for the next 30 s.
+// Deliver each lease's Spawns, Outbox and Timers, in that order, and then call [Store.Complete]. After a failure, call
+// [Store.Retry] or [Store.Release] instead. If the work may outlast Lease.Until, call [Store.Extend]. After a lease
+// expires, its entries can be claimed again, so deduplicate by EntryID.
 //
-// Claim takes a third round trip if only some of the executions have due timers, and one more if thousands share a due time. Executions
-// that must be read again, such as those being retried, take three, plus up to two for the rest of their batch.
+// Two claimers never hold the same execution at once, provided their clocks differ by at most a quarter of
+// opts.LeaseFor. A malformed entry is dead-lettered at once, with the reason, and reported to Config.OnDamaged.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. Returns the driver's timeout error if
-// executions are due but none could be claimed in time, as when open transactions have locked them all. Relay.Drain returns that error too,
-// and Relay.Run logs it. While a shard is unavailable, Claim leases executions on the other shards, and fails once they have none due.
+// executions are due but none could be claimed in time, as when open transactions have locked them all. While a shard
+// is unavailable, Claim leases executions on the other shards, and fails once they have none due.
+//
+// See docs/relay.md#delivering-without-a-relay.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
 		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")
@@ -90,7 +89,7 @@ type claimRequest struct {
 	raisedMaxLeasesIfDocLocked int
 	firstAttemptsOnly          bool
 	queuePosition              *claimQueuePosition
-	bound                      *scanbound.Bound // relays only
+	bound                      *scanbound.Bound // relays only: lets a busy relay skip the start of the due_at index
 	floor                      float64          // the value of bound for this claim; see document.DueRange.Floor
 	isExhaustive               bool             // an empty result must prove that nothing is due on any shard
 
@@ -162,7 +161,7 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 			query.Limit = c.maxLeases
 		case pageContended, pagePastEnd:
 			query = next
-		case pageStale: // read ever larger pages from both ends of the queue, to reach the work behind such documents
+		case pageStale: // documents with nothing due filled the page; read ever larger pages from both ends of the queue to get past them
 			limit := min(4*query.Limit, max(c.maxLeases, maxClaimPageSize))
 			query = document.DueRange{Backwards: pagesByOutcome[pageStale]%2 == 0, Limit: limit}
 		}
@@ -264,7 +263,7 @@ func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due docu
 		c.skippedShard = c.skippedShard || partial
 		return docs, err
 	}
-	if s.isSharded() { // every shard would read the IDs ahead, within the short timeout of a poll
+	if s.isSharded() { // skip the read-ahead of IDs: every shard would have to run that large query within a poll's short timeout
 		return find(ctx, document.DueQuery(s.now(), c.params.Definitions, due))
 	}
 	return c.queuePosition.reader.Read(ctx, find, s.now(), c.params.Definitions, due)
@@ -279,8 +278,8 @@ type claimableExecution struct {
 
 func (c claimableExecution) isDamaged() bool { return c.hasMalformedEntry }
 
-// previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed.
-// The execution may have caused the crash, so a relay may run it alone to find out.
+// previousHolderMayHaveCrashed reports whether the process that last leased the execution may have crashed. The
+// execution may have caused the crash, so a relay may delay it until it can run alone.
 func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 	return c.Token != "" || c.previousLeaseExpired
 }

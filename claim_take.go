@@ -42,9 +42,11 @@ func firstFatalError(errs ...error) error {
 
 // leaseClaimableExecutions leases as many candidates as fit in one command, and returns the leases in candidate order.
 //
-// A slower path, with a second read, serves retries, expired leases, malformed entries, executions with more than 20 entries or 1 KiB of
-// timers, and leases longer than a minute. On the fast path, the claim's own journaled write makes earlier commits durable, which a
-// standalone shows before it has journaled them.
+// The fast path uses the entries that the claim's query has already read. A standalone server can return a commit that
+// it has not journaled yet, but the claim's own journaled write makes that commit durable before delivery.
+//
+// The slow path reads the entries again after it has taken the lease. It serves retries, expired leases, malformed
+// entries, executions with more than 20 entries or 1 KiB of timers, and leases longer than a minute.
 func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claimableExecution, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
@@ -79,7 +81,8 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	return leases, err
 }
 
-// hasRequeuedEvent reports whether an event has the mark that document.Rules.FastClaim does not match.
+// hasRequeuedEvent reports whether one of the events has been a dead letter. In a queue of package flow, the filter of
+// document.Rules.FastClaim rejects such events, so the fast path would never lease the execution.
 func (c claimableExecution) hasRequeuedEvent() bool {
 	return slices.ContainsFunc(c.Outbox, func(e OutboxEntry) bool { return e.wasBuried })
 }
@@ -95,10 +98,11 @@ func executionIDs(leases []*Lease) []string {
 	return ids
 }
 
-// leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim
-// has read. This usually saves reading the entries again after the write.
+// leaseIfEntriesUnchanged leases each execution only if its pending entries are still those that the claim has read.
+// This usually saves reading the entries again after the write.
 //
-// If the entries have changed, another relay may have delivered those that the claim has read.
+// Without that condition, another relay could deliver and ack the entries between the read and the write, and this
+// relay would deliver them again.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	token, now := rand.Text(), s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
@@ -194,8 +198,9 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	return append(leases, more...), err
 }
 
-// salvageLeases returns the leases that a claim has taken on the available shards. cause is the error from waiting for
-// another shard to confirm its writes. Without this, every claim that included that shard would deliver nothing.
+// salvageLeases returns the leases that a claim has taken on the available shards, after another shard has failed to
+// confirm its writes with the error cause. Without this function, one unavailable shard would make every claim that
+// involves it return no leases at all.
 func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token string, cause error) ([]*Lease, error) {
 	if !s.isSharded() || s.cfg.WriteConcern.W != "majority" { // only a majority read proves that a lease is durable
 		return nil, cause
@@ -277,14 +282,12 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
 
-// claimExecution leases one execution, or returns nil if it is not due or is already leased. The lease is
-// stored in the document, so near the 16 MiB limit it is written in a form that takes fewer bytes. If it
-// still does not fit, the execution is postponed.
+// claimExecution leases one execution, or returns nil if it is not due or is already leased.
 //
-// Stuck does not list an execution with a smaller lease. The smallest form counts no attempts, and removes updated_at until the next
-// commit.
-//
-// The smallest lease needs 47 bytes. While it does not fit, the relay calls Config.OnDamaged once a minute.
+// The lease is stored in the document, so near the 16 MiB limit claimExecution tries smaller forms of the lease.
+// Store.Stuck does not list an execution with such a lease. The smallest form needs 47 bytes, counts no attempts, and
+// removes updated_at until the next commit. If even that form does not fit, claimExecution calls Config.OnDamaged and
+// postpones the execution by a minute.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
 	const shortTokenLen, postponeSeconds = 8, 60
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)
@@ -366,7 +369,7 @@ func (s *Store) decodeLeases(ctx context.Context, docs []bson.Raw, ids []string,
 		}
 		l, malformed := s.decodeLease(id, doc, now)
 		switch {
-		case !pausedAt(doc).IsZero(): // since the claim's write, so doc may have entries that were committed during the pause
+		case !pausedAt(doc).IsZero(): // paused after the claim's write; doc may have entries from during the pause, which must wait
 			if s.Release(ctx, l) != nil {
 				s.claims.trackTimedOutClaim(l.Token, id)
 			}
@@ -393,13 +396,15 @@ func (s *Store) tryKeepLeaseWithoutMalformedEntries(ctx context.Context, l *Leas
 	return true
 }
 
-// matchByCommitPauseSeconds is longer than the time for which a claimer may skip the head of the due executions. An
-// execution that the cheaper filter has missed is therefore tried again with the exact filter before the pause ends.
+// matchByCommitPauseSeconds is how long matchByCommitPolicy disables the cheaper filter after a miss. The pause must
+// exceed maxSecondsBetweenQueueHeadReads. Otherwise it could end before the claimer has returned to the execution that
+// was missed, and the cheaper filter could miss that execution forever.
 const matchByCommitPauseSeconds = 2 * maxSecondsBetweenQueueHeadReads
 
-// matchByCommitPolicy decides when a write for many leases may use the cheaper filter of
-// document.EntrySet.MayMatchByCommit. That filter misses executions that receive frequent commits, and a miss
-// costs extra commands, so it is paused after each miss. The zero value allows the filter.
+// matchByCommitPolicy decides which filter a write for many leases uses to check that the entries are unchanged. The
+// cheaper filter compares commit IDs instead of entries (see document.EntrySet.MayMatchByCommit), so it misses an
+// execution that has had any commit since the read. A miss costs extra commands, so after each miss the exact filter is
+// used for a while. The zero value allows the cheaper filter.
 type matchByCommitPolicy struct {
 	mu             sync.Mutex
 	hasNewMiss     bool

@@ -103,9 +103,11 @@ func (c *claimState) mayRetryWithLongerTimeout() bool {
 	return (last == nil || now.Sub(*last) > time.Minute) && c.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
-// runWriteWithLockTimeout calls write with a short timeout. If the write times out before it is sent, it has waited for
-// a server or a connection and not for a lock, so it is repeated, for up to Config.OpTimeout in total. It is not
-// repeated if that would leave too little time to use a lease that ends at leaseEnd. Each repetition doubles the timeout.
+// runWriteWithLockTimeout calls write with a short timeout, so that a locked document cannot block it for long.
+//
+// A write that times out before it is sent has waited for a server or a connection, and not for a lock. Such a write is
+// repeated with twice the timeout, for up to Config.OpTimeout in total. It is not repeated if its lease, which ends at
+// leaseEnd, could be nearly over when the write returns.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
 	for timeout, left := s.claims.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -197,9 +199,10 @@ func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(co
 	return err
 }
 
-// timedOutClaims remembers claims, and commits with a lease, that timed out but that the server may still apply, so that
-// the store can release their leases. No worker would use such a stray lease. It would block the execution until it expired,
-// and the expiry would be mistaken for a worker's crash.
+// timedOutClaims remembers the writes that tried to take a lease and timed out: claims, and commits with a handover.
+// The server may still apply such a write, which leaves a stray lease that no worker uses. The store looks for these
+// leases and releases them. Otherwise a stray lease would block its execution until it expired, and the expiry would be
+// mistaken for a worker's crash.
 type timedOutClaims struct {
 	mu      sync.Mutex
 	tracked map[timedOutClaim]claimTracking
@@ -212,10 +215,12 @@ type claimTracking struct {
 	retryAt   time.Time // zero unless a release has timed out, perhaps on a locked document
 }
 
-// strayReleaseBackoff keeps a locked document from delaying every claim.
+// strayReleaseBackoff is the delay before a timed-out release of a stray lease is tried again. Without it, every claim
+// would wait for the same locked document.
 const strayReleaseBackoff = 5 * time.Second
 
-// maxTimedOutClaims bounds the memory of claims that an outage keeps from being checked. The leases of the excess expire.
+// maxTimedOutClaims limits the size of timedOutClaims, which would grow throughout an outage. If a dropped claim has
+// left a stray lease, that lease is left to expire.
 const maxTimedOutClaims = 10_000
 
 func (c *claimState) trackTimedOutClaim(token string, ids ...string) {
@@ -276,7 +281,7 @@ func (l *timedOutClaims) postpone(claims []timedOutClaim) {
 	defer l.mu.Unlock()
 	for _, claim := range claims {
 		if _, ok := l.tracked[claim]; ok {
-			l.tracked[claim] = claimTracking{retryAt: time.Now().Add(strayReleaseBackoff)} // overdue, because it has arrived
+			l.tracked[claim] = claimTracking{retryAt: time.Now().Add(strayReleaseBackoff)} // overdueAt stays zero, because the claim has arrived
 		}
 	}
 }
@@ -291,12 +296,14 @@ func (l *timedOutClaims) endPostponements() {
 	}
 }
 
-// releaseStrayLeases looks for the leases of timedOutClaims, and releases them. Time alone does not end the search for one,
-// because an outage may have prevented every read. If isInAHurry is true, it does not wait long for a locked document.
+// releaseStrayLeases looks for the leases of timedOutClaims, and releases them. It forgets a claim only if a complete
+// read after the claim's overdueAt finds no lease. Forgetting by time alone would miss the lease if an outage had
+// prevented every read until then. If isInAHurry is true, releaseStrayLeases does not wait long for a locked document.
 func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found bool, err error) {
 	began, isShardUnavailable := time.Now(), s.executions.KnownRouting().IsDegraded()
 	expected := s.claims.timedOutClaims.matching(func(t claimTracking) bool {
-		return !began.Before(t.retryAt) && (!isShardUnavailable || began.Before(t.overdueAt)) // or a dead shard would delay every claim
+		// While a shard is unavailable, skip overdue claims. No read is complete then, so every claim would wait for the shard again.
+		return !began.Before(t.retryAt) && (!isShardUnavailable || began.Before(t.overdueAt))
 	})
 	strays, isPartial, err := s.findStrayLeases(ctx, expected)
 	if err != nil {
@@ -354,8 +361,9 @@ func (s *Store) splitOffStrayLeases(docs []bson.Raw) (strays []timedOutClaim, ot
 	return strays, others
 }
 
-// releaseStrayLeasesOfPage releases the stray leases that a claim has found due, as after a long outage. Taking one over would
-// count as a crash. The released executions are claimed when the page is read again.
+// releaseStrayLeasesOfPage releases this store's stray leases (see timedOutClaims) that a claim's query has returned,
+// as it can after a long outage. If the claim took over such an expired lease instead, it would count a crash against
+// an entry whose handler never ran. The released executions are claimed when the page is read again.
 func (s *Store) releaseStrayLeasesOfPage(ctx context.Context, strays []timedOutClaim, p *claimPageResult) error {
 	err := s.releaseByToken(ctx, strays, true)
 	switch {

@@ -33,18 +33,15 @@ type DeadLetter struct {
 	BuriedAt time.Time
 }
 
-// Bury moves an entry to its execution's dead letters and stores cause, which may be nil, as the reason. The
-// execution's later entries become due at once. Bury does not end a lease on the execution. It is not an
-// error if the entry no longer exists. If the entry has a Token, that lease must still be held.
+// Bury makes a pending entry a [DeadLetter], in one atomic update, and stores cause, which may be nil, as the reason.
+// The execution's later entries become due at once. It is not an error if the entry no longer exists. A relay's handler
+// normally returns a [Permanent] error instead of calling Bury.
 //
-// A relay that has already claimed the entry may still deliver it. If that delivery succeeds, the dead letter
-// is removed, so that Requeue cannot deliver the entry again. But if the lease holder itself called Bury
-// (with the entry's Token or the handler's ctx), the dead letter stays. A commit that acks the entry always
-// removes its dead letter.
+// Bury does not end a lease, so a relay that has already claimed the entry may still deliver it. A successful delivery
+// removes the dead letter, unless the lease holder itself called Bury. See docs/relay.md#dead-letters. If you hold the
+// lease from Claim, remove the entry from the Lease before you call [Store.Complete].
 //
-// A dead letter stays in its execution's document, so dead-lettering and requeueing are each one atomic update.
-//
-// Returns ErrLeaseLost, and changes nothing, if the entry's Token no longer holds the lease. Returns
+// Returns ErrLeaseLost, and changes nothing, if the entry has a Token that no longer holds the lease. Returns
 // ErrInvalid if e is not an entry or has no execution ID, or if ctx has an open transaction.
 func (s *Store) Bury(ctx context.Context, e Entry, cause error) error {
 	key, err := entryKeyOf(e)
@@ -122,8 +119,9 @@ func (s *Store) Requeue(ctx context.Context, entries ...Entry) (int, error) {
 	})
 }
 
-// applyToEachEntry validates all entries, then applies change to each until the first error. It returns the
-// number of entries changed. It works in delivery order, because a relay may deliver a requeued entry at once.
+// applyToEachEntry validates all entries, then applies change to each until the first error. It returns the number of
+// entries changed. It works in delivery order: if Requeue moved event 2 first, a relay could deliver event 2 before
+// event 1 is pending again.
 func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.Context, entryKey) (bool, error)) (count int, err error) {
 	keys, err := validateEntryKeys(entries)
 	if err != nil {

@@ -21,7 +21,8 @@ import (
 // to create (SpawnEntry) or a Timer. Such an entry is called pending. Entries are plain data and may be
 // passed between processes.
 type Entry interface {
-	// EntryID returns a unique, stable ID. Use it to deduplicate deliveries.
+	// EntryID returns a unique ID that is the same in every delivery of the entry. Use it to deduplicate deliveries. A
+	// timer that is armed again with the same path and time has the same ID.
 	EntryID() string
 	isEntry()
 }
@@ -44,7 +45,7 @@ type OutboxEntry struct {
 
 	codec        Codec  // decodes Event; nil if Event is JSON text
 	metadataJSON string // the metadata from Config.Carry, as JSON
-	wasBuried    bool   // only in a queue of package flow
+	wasBuried    bool   // the event was a dead letter and has been requeued; recorded only in a queue of package flow
 }
 
 // SpawnEntry is a request to create a child execution.
@@ -65,7 +66,7 @@ type SpawnEntry struct {
 	metadataJSON string // the metadata from Config.Carry, as JSON
 }
 
-// Timer is an armed timer.
+// Timer is a timer that a commit has armed with Changes.Timers. It is delivered at or after FireAt.
 type Timer struct {
 	// ExecutionID is the execution that armed the timer, and Path is the timer's name within it.
 	ExecutionID, Path string

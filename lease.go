@@ -18,8 +18,8 @@ import (
 // A lease is stored in its execution's document. Every write under a lease filters on the lease token, so a
 // slow holder that has lost the lease cannot change anything.
 
-// Lease is the exclusive, time-limited right to deliver the pending entries of one execution. It is plain
-// data and may be passed between processes. It is not safe for concurrent use.
+// Lease is the exclusive, time-limited right to deliver the pending entries of one execution. [Store.Claim] returns
+// leases. A Lease is plain data and may be passed between processes. It is not safe for concurrent use.
 type Lease struct {
 	// ExecutionID is the leased execution. Token identifies the lease: a write under the lease succeeds only
 	// while the document still has this token.
@@ -54,7 +54,7 @@ type Lease struct {
 	handlerNotYetStarted     bool      // the stored lease says that no handler has started, so a crash now is not a failed attempt
 	claimsWithoutHandlerCall int       // earlier claims that ended before the handler started, and so do not count as attempts
 	postponements            int       // earlier handler calls that were postponed, and so do not count as attempts
-	finalAttemptEntryID      string    // see document.Lease.FinalID
+	finalAttemptEntryID      string    // EntryID of the entry whose last allowed attempt has started, if any; see document.Lease.FinalID
 
 	hasSeparateTimerBackoff bool // timers have their own attempt count and retry time, so a failed event does not delay them
 	// entriesInBackoffBypassedByTimer is nil unless this lease delivers a timer while a failed event or spawn waits for
@@ -170,7 +170,8 @@ func (l *Lease) earlierAttemptsThatRanHandler() int {
 	return max(l.Attempt-1-l.claimsWithoutHandlerCall, 0)
 }
 
-// isRetry reports whether the first entry was claimed before. A postponed attempt is a failure, but does not increase Attempt.
+// isRetry reports whether the first entry was claimed before. Attempt alone does not show that, because a postponed
+// attempt (see runner.Postpone) sets failingSince without increasing Attempt.
 func (l *Lease) isRetry() bool { return l.Attempt > 1 || !l.failingSince.IsZero() }
 
 func (l *Lease) numEntries() int { return len(l.Spawns) + len(l.Outbox) + len(l.Timers) }
@@ -190,43 +191,45 @@ func (l *Lease) validate() error {
 	return validateRequiredText("Lease.Token", l.Token)
 }
 
-// Complete acks every entry in l and frees the lease, in one update. Entries that were already acked are
-// ignored. If a timer was acked and then set again, the new timer is kept. An expired lease can still be
-// completed if no other claim has taken it.
+// Complete acknowledges (removes) every entry in l and frees the lease, in one update. Call it once all these entries
+// are delivered. Entries that were already acked are ignored. If a timer was acked and then set again, the new timer is
+// kept. An expired lease can still be completed if no other claim has taken it.
 //
-// If you dead-letter an entry with Bury, remove it from l before calling Complete. Otherwise, if someone
-// calls Requeue in between, Complete deletes the requeued entry although it was never delivered.
+// If you dead-letter an entry with [Store.Bury], remove it from l first. Otherwise, if someone calls Requeue in
+// between, Complete deletes the requeued entry although it was never delivered. If another caller has buried an entry
+// of l without the lease token, Complete treats that entry as delivered and removes its dead letter.
 //
-// Another caller may Bury an entry of l without the lease token. Complete treats that entry as delivered and
-// removes its dead letter.
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease; unacked entries are then delivered
+// again. Returns ErrInvalid if l has no ExecutionID or Token, or if ctx has an open transaction.
 //
-// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
-// has no ExecutionID or Token, or if ctx has an open transaction.
-//
-// If the server's reply is lost and l.Until has passed or is zero, Complete, Release and Retry may return ErrUnknownOutcome. The lease
-// has then ended, but the document does not show whether this call or a later holder ended it.
+// May return ErrUnknownOutcome if the server's reply is lost and l.Until has passed or is zero. The lease has then
+// ended, but the document does not show whether this call or a later holder ended it.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
 		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}
 	})
 }
 
-// Release frees l as if it had never been claimed: the attempt does not count.
+// Release frees l as if it had never been claimed: no entry is acked, and the attempt does not count.
 //
-// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
-// has no ExecutionID or Token, or if ctx has an open transaction.
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l has no
+// ExecutionID or Token, or if ctx has an open transaction. May return ErrUnknownOutcome, as [Store.Complete] does.
 func (s *Store) Release(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "release", l, func(now float64) leaseFinishUpdate {
 		return newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)
 	})
 }
 
-// Retry frees l and delays the execution's next claim by after, rounded to the microsecond. If after is zero
-// or negative, the execution is due at once. The attempt counts. cause, which may be nil, is stored with the
-// attempt count for operators.
+// Retry frees l and delays the execution's next claim by after, rounded to the microsecond. If after is zero or
+// negative, the execution is due at once. The attempt counts. cause, which may be nil, is stored with the attempt count
+// for operators.
 //
-// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l
-// has no ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction.
+// Retry acks no entry. First ack the entries of l that you have delivered, for example with [Store.AckOutbox], or they
+// are delivered again.
+//
+// Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease. Returns ErrInvalid if l has no
+// ExecutionID or Token, the delay ends after the year 9999, or ctx has an open transaction. May return
+// ErrUnknownOutcome, as [Store.Complete] does.
 func (s *Store) Retry(ctx context.Context, l *Lease, after time.Duration, cause error) error {
 	if now, err := s.validatedNowSeconds(); err == nil && !document.FitsSeconds(now+after.Seconds()) {
 		return invalidFieldError("after", "must not extend beyond the year 9999")

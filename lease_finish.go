@@ -22,8 +22,8 @@ type leaseFinishUpdate struct {
 
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
-	mayBeApplied              bool // an earlier send has failed, so a miss does not show that the lease was lost
-	reportsUnknownOutcome     bool // see confirmOwnFinish; a relay does not need to know which holder finished
+	mayBeApplied              bool // an earlier send may have applied the update, so matching nothing does not prove a lost lease
+	reportsUnknownOutcome     bool // confirmOwnFinish may return ErrUnknownOutcome; false for relays, which accept any holder's finish
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
@@ -134,7 +134,9 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 	return s.confirmOwnFinish(l, finishUpdate)
 }
 
-// confirmOwnFinish returns the result of an update that seems applied. Once l has expired, a later holder could have left the same state.
+// confirmOwnFinish returns the result of an update that the document shows as applied, although no reply has confirmed
+// it. If l has expired, another claimer may have taken the execution and acked the same entries. Reporting success
+// could then hide from the caller of Complete that it had lost the lease, so the outcome is reported as unknown.
 func (s *Store) confirmOwnFinish(l *Lease, finishUpdate leaseFinishUpdate) (done bool, err error) {
 	if finishUpdate.reportsUnknownOutcome && document.Seconds(l.Until) <= s.now() {
 		cause := errors.New("the reply was lost, and the expired lease may have been taken over")

@@ -21,7 +21,7 @@ type handover struct {
 	worker           *runner.Reservation[*Lease]
 	sentAt           time.Time // when the commit was first sent, by Config.Clock
 	sentAtSystemTime time.Time
-	execution        *cachedExecution // as committed
+	execution        *cachedExecution // the execution as the commit has stored it
 }
 
 // applyCommitAndHandOver is like applyCommit, but also takes the lease if it can, and sets a.isHandedOver.
@@ -37,7 +37,7 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 		if h.commitsWithUnknownOutcome() != nil {
 			s.claims.trackTimedOutClaim(a.offeredToken, a.ID)
 		}
-	case !a.isConfirmedByReply: // the applied send may be the one with the lease
+	case !a.isConfirmedByReply: // a read or resend has resolved the outcome, so the first send may have stored the lease
 		s.releaseUnusedLease(ctx, a)
 	case a.NewLease != nil:
 		if a.isHandedOver = offer.worker.HandOver(s.newHandedOverLease(*h, a, offer)); !a.isHandedOver {
@@ -48,11 +48,14 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 	return err
 }
 
-// offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the lease.
+// offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the
+// lease.
 //
-// The lease is an ordinary one, so earlier releases respect it. Its time counts from the first send, so no handler starts after a takeover.
+// The lease is stored like that of a claim, so relays of earlier releases respect it. Its duration counts from when the
+// commit is sent. If it counted from the reply, a handler could start after a slow commit although the stored lease had
+// expired and another relay had taken over.
 func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
-	a.NewLease = nil // a repeated commit may still have that of its first send
+	a.NewLease = nil // a repeated commit may still carry the lease of its first send
 	relays := s.relays.all()
 	if len(relays) == 0 || h.commitsWithUnknownOutcome() != nil || !s.documentRules.MayTakeLease(&a.Commit) {
 		return nil
@@ -120,9 +123,12 @@ func (o *handover) executionForUpdate() *cachedExecution {
 	return o.execution.unlessStale(o.execution.cachedAtSystemTime.Sub(o.sentAtSystemTime))
 }
 
-// busyExecutions remembers for a second which executions were seen with a lease or due work. A commit that tries to take
-// their lease in vain costs three commands. It may forget an execution early. The zero value is ready to use.
-// Both Load and a commit that has missed record a busy execution. One is usually busy just after a handover.
+// busyExecutions remembers for a second which executions were seen with a lease or due work, as they usually are just
+// after a handover. Commits to these executions do not attempt a handover, because a failed attempt makes the commit
+// take three commands instead of one.
+//
+// Load records busy executions, and so does a commit whose handover has failed. A hash collision may evict an execution
+// early. The zero value is ready to use.
 type busyExecutions struct {
 	mu    sync.Mutex
 	slots [512]struct {

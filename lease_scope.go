@@ -162,15 +162,18 @@ func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 	return !slices.ContainsFunc(sc.lease.Outbox, func(e OutboxEntry) bool { return !slices.Contains(acks.Seqs[document.Outbox], e.Seq) })
 }
 
-// mayEndLease reports whether a commit may also remove the lease, because it is the last act of the lease's last handler.
+// mayEndLease reports whether a commit may also remove the lease, which saves a write. The commit must ack the lease's
+// only entry and add no entries.
 //
-// Only flow's activations qualify. Other handlers may go on working after their commit, and so still need the lease.
+// Only the handlers of package flow qualify, because they do nothing after that commit. Another handler may go on
+// working, and without the lease a second relay could start a handler for the same execution meanwhile.
 func (sc *leaseScope) mayEndLease(c *document.Contents) bool {
 	addsNothing := len(c.Emits)+len(c.Spawns)+len(c.Timers) == 0
 	return c.Acks.CoversAllPending && addsNothing && sc.store.handlersEndWithAck && sc.lease.numEntries() == 1
 }
 
-// leaseEndedByCommit reports whether a handler's commit has removed the lease, and else whether it may have.
+// leaseEndedByCommit reports whether a handler's commit has surely removed the lease, and whether a commit whose reply
+// was lost has possibly done so.
 func (sc *leaseScope) leaseEndedByCommit() (surely, possibly bool) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
@@ -224,7 +227,8 @@ func (sc *leaseScope) tryLoadCachedExecution(exe Execution) bool {
 func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, cached *cachedExecution) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	// A commit that adds entries wakes the relay. More wakeups than our handlers caused mean another writer.
+	// A commit that adds entries wakes the relay. If there were more wakeups than this lease's handlers caused, another
+	// writer has added entries that the cache lacks.
 	if sc.eventsAfterLastCommit == nil || wakeups != sc.relayWakeupCount {
 		return nil, sc.executionAfterLastCommit
 	}
@@ -235,28 +239,19 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 	return &l, sc.executionAfterLastCommit
 }
 
-// PassedEntries returns the spawns and events that are still pending although a timer has fired ahead of
-// them. That happens with RelayConfig.TimersPassBackoff, while a failed entry waits for its retry. ctx must
-// be the ctx of the timer's handler; for any other ctx the result is empty.
+// PassedEntries returns the pending spawns and events that a timer has overtaken. With RelayConfig.TimersPassBackoff, a
+// timer can fire while a failed entry waits for its retry. ctx must be the ctx of the timer's handler. The result is
+// empty for any other ctx, or if no entry is waiting. PassedEntries does not contact the server.
 //
-// The entries are in delivery order, at most 100 of each kind. The first is the failed entry, and the others
-// wait behind it. The result is empty if no entry is waiting. PassedEntries does not contact the server.
+// The entries are in delivery order, starting with the failed entry. There are at most 100 of each kind;
+// [Store.Inspect] lists all.
 //
-// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. That commit fails with
-// ErrLeaseLost if the timer's lease was lost, because another relay may then have delivered the entry. Once
-// the commit succeeds, no relay delivers the entry. Its earlier attempts may have reached the receiver even
-// though they failed, for example with a timeout.
+// To withdraw an entry, put it in Changes.Acks of the commit that handles the timer. Once that commit succeeds, no
+// relay delivers the entry, and the entries behind it are due at once. The entry's earlier attempts may still have
+// reached the receiver even though they failed, for example with a timeout. The commit fails with ErrLeaseLost if the
+// timer's lease was lost, because another relay may then have delivered the entry.
 //
-// The entries behind a withdrawn entry are due at once. To list more than 100 entries of a kind, use Store.Inspect.
-//
-// These rarer rules also apply with RelayConfig.TimersPassBackoff:
-//   - A timer still waits behind an event that crashes its process, or whose backoff began without the option. It also waits if the
-//     execution's document is full.
-//   - A failing timer has its own attempt count, and blocks later timers. If the timer has passed an event, that event is still retried.
-//     Otherwise the timer blocks the whole execution.
-//   - Events and spawns keep their backoff when a timer passes them. But a new spawn goes before a failing event, and resets that event's
-//     backoff and attempt count.
-//   - A relay without the option, or a caller of Store.Claim, loses no entry, but may retry the event early and delay the timer.
+// See docs/relay.md#letting-timers-pass-a-backoff.
 func PassedEntries(ctx context.Context) []Entry {
 	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
 		return sc.lease.entriesInBackoffBypassedByTimer.entries()

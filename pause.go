@@ -29,8 +29,8 @@ func (s *Store) Pause(ctx context.Context, id string) (bool, error) {
 }
 
 // Resume ends the pause of an execution, and reports false if it is not paused. Its pending events and spawns, and the
-// timers that fired meanwhile, are due at once, even if one was waiting for a retry. The exception is the wait that
-// follows Interrupt. The pause does not count towards RelayConfig.GiveUpAfter.
+// timers that became due meanwhile, are due at once, even if one was waiting for a retry. Only the wait that follows
+// Interrupt continues. The pause does not count towards RelayConfig.GiveUpAfter.
 //
 // For a workflow run, Resume does not end the backoff of a step.
 //
@@ -60,13 +60,14 @@ func (s *Store) RetryNow(ctx context.Context, id string) (bool, error) {
 	return s.changeSchedule(ctx, "retry", id, s.documentRules.RetryNow)
 }
 
-// Interrupt revokes the lease on an execution, for example because its handler hangs, and reports false if there
-// is no unexpired lease. The attempt counts as failed. The holder's acks return ErrLeaseLost from then on, so all
-// entries that it has not acked are delivered again.
+// Interrupt revokes the lease on an execution, for example because its handler hangs, and reports false if there is no
+// unexpired lease. The attempt counts as failed. The holder's acks return ErrLeaseLost from then on, so all entries
+// that it has not acked are delivered again.
 //
-// A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have expired. It
-// therefore overlaps with the interrupted handler only if that ignores its ctx, or if RetryNow ends the wait. If the document
-// is at the 16 MiB limit, Interrupt does not record the error, and Resume, Bury and Requeue can end the wait too.
+// A relay cancels the handler's ctx when it next renews the lease. The retry waits until the lease would have expired.
+// It therefore overlaps with the interrupted handler only if the handler ignores its ctx, or if RetryNow ends the wait.
+// If the document is at the 16 MiB limit, Interrupt does not record the error, and Resume, Bury and Requeue can end the
+// wait too.
 //
 // Returns ErrNotFound if the execution does not exist. Returns ErrInvalid if id is not valid or ctx has an open
 // transaction.

@@ -24,71 +24,60 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Handlers are the functions that a Relay calls to deliver entries. If a handler returns nil, the entry is
-// delivered. An error wrapped with Permanent dead-letters the entry. Any other error, including one from
-// RetryAfter, delays the entry and all later entries of its execution (but see
-// RelayConfig.TimersPassBackoff).
+// Handlers are the functions that a [Relay] calls to deliver entries. The result of a call decides what happens next:
+//   - nil acknowledges the entry, which removes it.
+//   - An error wrapped with [Permanent] makes the entry a [DeadLetter], which is not retried.
+//   - Any other error, or a panic, retries the entry with backoff (see [RetryAfter]), by default for 7 days. The
+//     execution's later entries wait meanwhile, unless RelayConfig.TimersPassBackoff exempts timers.
 //
-// Handlers are called concurrently, though never for two entries of the same execution. Two calls may still
-// write to the same target execution, so each call must load its own value.
+// Delivery is at least once, so deduplicate by EntryID: pass it to [Store.Update] as UpdateOptions.EventID, or to
+// another service as an idempotency key. A handler that commits to the entry's own execution can instead list the entry
+// in Changes.Acks, which applies the change and removes the entry atomically.
 //
-// Delivery is at least once: deduplicate by EntryID, or ack in the handler's commit with Changes.Acks.
+// Handlers are called concurrently, though never for two entries of the same execution. Two calls may still write to
+// the same target execution, so each call must load its own value.
 //
-// A handler's ctx is cancelled with the cause ErrLeaseLost when the lease may have been lost, and with
-// another cause when the relay stops. The attempt then does not count.
+// When ctx ends, return its error promptly; the entry is delivered again. The attempt counts as failed after
+// RelayConfig.HandlerTimeout, but not if the relay is stopping or may have lost its lease. For a lost lease,
+// context.Cause is [ErrLeaseLost].
 //
-// An entry's Attempt can skip a number, if a process claims the entry and dies before calling the handler.
+// See docs/relay.md#handlers.
 type Handlers struct {
-	// Outbox delivers an event.
+	// Outbox delivers an event. The relay does not route events: the handler decodes the event with e.Decode, and updates
+	// the execution e.TargetID or calls another service.
 	Outbox func(ctx context.Context, e OutboxEntry) error
-	// Spawn creates a child execution, using CreateChild.
+	// Spawn creates a child execution, using Store.CreateChild, which is idempotent. Its ErrExists counts as Permanent.
 	Spawn func(ctx context.Context, e SpawnEntry) error
 	// Timer handles a timer that has fired. The execution may cancel or re-arm the timer while it is being
 	// delivered, so check that the execution is still waiting for it.
 	Timer func(ctx context.Context, t Timer) error
 }
 
-// RelayConfig configures a Relay. The zero value of a field selects its default. Negative values are invalid
-// unless the field says otherwise.
+// RelayConfig configures a [Relay]. The zero value of a field selects its default. Negative values are invalid unless
+// the field says otherwise.
 //
-// Regardless of Batch, one claim takes at most about 16 MiB of executions.
-//
-// If renewals fail until only half of LeaseFor is left, the relay cancels the handler's context. Of the remaining time, half allows for
-// differences between clocks, and half lets the handler return before another relay takes over.
-//
-// For MaxAttempts, a relay counts the attempts of only the entry that is next in an execution's delivery order. For example, a new spawn
-// goes before a failing event, and so resets that event's count. If the execution keeps spawning children, the event never reaches its
-// retry limit.
-//
-// Besides work whose notification was lost, polling (see PollEvery) finds documents that were edited by hand, and commits whose transaction
-// stayed open for over 100 ms.
-//
-// Under load, newer work can overtake older work that becomes visible late, such as a commit in a transaction. The relay normally finds the
-// older work within 2 s, but after a failed claim the delay can be as long as PollEvery.
+// Most programs set only Workers, HandlerTimeout and StopTimeout. See docs/relay.md for tuning.
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
-	// Batch is the maximum number of executions that the relay claims at once, up to 10,000. By default it
-	// adapts to the load, up to 200. The relay claims only as many as its workers are likely to start within
-	// about 200 ms. At most 2*Batch claimed executions wait for a worker.
+	// Batch is the maximum number of executions that the relay claims at once, up to 10,000. By default it adapts to the
+	// load, up to 200. See docs/relay.md#leases.
 	Batch int
-	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. It may have
-	// at most 100 IDs, and requires Config.ClaimByDefinition. When one execution sends an event to another, the sender's DefinitionID decides
-	// which relays may deliver it. The handler can read that ID with DefinitionID(ctx).
+	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. For an event, the
+	// sender's ID decides, not the target's. The list may have at most 100 IDs, and requires Config.ClaimByDefinition. See
+	// docs/relay.md#relays-per-definition.
 	Definitions []string
 	// IDRange limits the relay to the executions in a range of IDs. The default is all. If Store.Shard has put the
 	// range on one shard, the relay polls only that shard. The ranges of all relays must cover every ID: nothing
 	// delivers the entries of other executions. Ranges may overlap.
 	IDRange IDRange
-	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered; see also
-	// GiveUpAfter. An attempt counts if the process crashed during it, but not if it had not started or a
-	// graceful stop interrupted it. A positive value is exact: the relay stores the start of each attempt, which
-	// costs one write. Before the last attempt, the count restarts if another entry moves ahead, as an event
-	// does of a timer.
+	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered. The default is 10, but
+	// GiveUpAfter can extend the retries. Setting MaxAttempts turns off the default of GiveUpAfter. If MaxAttempts is
+	// negative, only Permanent errors and malformed entries cause dead letters, and other failing entries are retried
+	// forever.
 	//
-	// The default is 10. It saves that write, so an entry may crash a process up to two more times. If MaxAttempts
-	// is negative, only Permanent errors and malformed entries cause dead letters. Any other failing entry is
-	// retried forever, and is never skipped.
+	// An attempt counts if the process crashed during it, but not if it had not started or a graceful stop interrupted it.
+	// A positive value counts crashes exactly, which costs one write per attempt. See docs/relay.md#crashes.
 	MaxAttempts int
 	// GiveUpAfter is how long a failing entry is retried, counted from its handler's first error. It lets
 	// entries survive a long outage of their receiver. An entry is dead-lettered once this time has passed
@@ -97,35 +86,31 @@ type RelayConfig struct {
 	// The default is 7 days, unless MaxAttempts or Backoff is set, in which case MaxAttempts alone decides. A
 	// negative value retries handler errors forever.
 	GiveUpAfter time.Duration
-	// LeaseFor is how long a lease lasts. The relay renews its leases every LeaseFor/4, and the clocks of two
-	// processes may differ by up to LeaseFor/4. The default is 30 s; the valid range is 100 ms to one year.
-	// From 30 s up, a handler outlasts an election, for which a renewed lease lasts up to 5.5 s longer.
+	// LeaseFor is how long a lease lasts, and thus about how long the work of a crashed process waits. Handlers may run
+	// longer, because the relay renews its leases. The clocks of two processes may differ by up to LeaseFor/4. The default
+	// is 30 s; the valid range is 100 ms to one year. See docs/relay.md#slow-handlers.
 	LeaseFor time.Duration
-	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can
-	// receive notifications of new work from other processes, and 1 s otherwise. A relay that takes 1,000 leases a minute
-	// looks for work with an old due time once a second, whatever this setting.
+	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can receive
+	// notifications of new work from other processes, and 1 s otherwise. See docs/relay.md#notifications.
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
-	// HandlerTimeout, if not zero, is the timeout of each handler call's ctx. An error returned after the
-	// timeout is a failed attempt. A handler that ignores its ctx keeps its worker and its lease.
+	// HandlerTimeout is the timeout of each handler call's ctx. The default is none, so calls that hang can occupy every
+	// worker. An error returned after the timeout is a failed attempt. A handler that ignores its ctx keeps its worker and
+	// its lease.
 	HandlerTimeout time.Duration
-	// StuckAfter is how long a handler may run, by Config.Clock, before Stuck, Stats and the log report it.
-	// The report may lag by a quarter of LeaseFor. The handler is not interrupted. The default is 5 minutes.
-	// A negative value disables the reports.
+	// StuckAfter is how long a handler may run, by Config.Clock, before Store.Stuck, Store.Stats and the log report it.
+	// The handler is not interrupted. The default is 5 minutes. A negative value disables the reports.
 	StuckAfter time.Duration
-	// Backoff returns the delay before the next attempt, given the number of the failed attempt, starting at
-	// 1. The default is a random delay (full jitter) whose limit starts at 200 ms and doubles up to 5
-	// minutes, or up to 1 minute if MaxAttempts is set and GiveUpAfter is zero.
-	Backoff func(attempt int) time.Duration
-	// TimersPassBackoff lets due timers pass (overtake) an event or spawn that is backing off, so that
-	// timeouts fire while a receiver is down. By default, timers wait until that entry is delivered or
-	// dead-lettered.
+	// Backoff returns the delay before the next attempt, given the number of the failed attempt, starting at 1. The
+	// default is a random delay (full jitter) whose limit starts at 200 ms and doubles up to 5 minutes, or up to 1 minute
+	// if MaxAttempts is set and GiveUpAfter is zero.
 	//
-	// Events and spawns keep their order, and an execution still runs one handler at a time: a timer waits
-	// for a running attempt, which HandlerTimeout can bound. The timer's handler can withdraw the entries
-	// that the timer passed; see PassedEntries. Set this field on every relay that serves the execution: a
-	// relay without it may retry the event early and delay the timer.
+	// If you set Backoff, also set GiveUpAfter. Otherwise an entry is dead-lettered after only MaxAttempts attempts.
+	Backoff func(attempt int) time.Duration
+	// TimersPassBackoff lets due timers pass (overtake) an event or spawn that is waiting for a retry, so that timeouts
+	// fire while a receiver is down. By default, timers wait until that entry is delivered or dead-lettered. Set this
+	// field on every relay that serves the execution. See PassedEntries and docs/relay.md#letting-timers-pass-a-backoff.
 	TimersPassBackoff bool
 	// Observe, if not nil, is called for each RelayEvent. It is called concurrently and must not block.
 	Observe func(RelayEvent)
@@ -147,8 +132,8 @@ func (r IDRange) validate(field string) error {
 
 // RelayEvent reports a change in the state of an entry or a lease to RelayConfig.Observe.
 type RelayEvent struct {
-	// What is "claimed", "delivered", "retried", "buried" (dead-lettered) or "lease_lost". An entry can be
-	// "claimed" again without an event in between, if the relay gave it up before calling its handler.
+	// What is "claimed", "delivered", "retried", "buried" (dead-lettered) or "lease_lost". An entry can be "claimed" twice
+	// in a row, if the relay released it before calling its handler.
 	What string
 	// ID is the EntryID, empty for "lease_lost". Handler is "outbox", "spawn" or "timer". Key is the
 	// execution ID.
@@ -161,14 +146,14 @@ type RelayEvent struct {
 	Err error
 }
 
-// Relay delivers the pending entries of a store's executions, in order within each execution. Any number of
-// relays in any number of processes can share the work. Create one with Store.NewRelay.
+// Relay delivers the pending entries of a store's executions to its [Handlers], at least once. Create one with
+// [Store.NewRelay].
 //
-// If your open transaction has written to an execution that is due, the relay waits for the transaction's lock. That delays the other due
-// executions by about 6 s. For the next 30 s, the relay tries the locked execution only when nothing else is due.
+// Any number of relays in any number of processes can share the work. A relay takes a lease on an execution, and
+// delivers its spawns, then its events, then its due timers, one at a time. Spawns and events each arrive in commit
+// order, although a duplicate can arrive later. If the process dies, the lease expires and another relay takes over.
 //
-// Relays in different processes would all compete for the oldest executions. A relay that loses such a race therefore claims from further
-// back in the queue. It returns to the oldest executions within 5 s, so that they do not starve.
+// Across executions, the order is only approximate; see docs/relay.md#timing.
 type Relay struct {
 	store                      *Store
 	handlers                   Handlers
@@ -183,7 +168,11 @@ type Relay struct {
 	pollIntervalWhileListening time.Duration // poll interval while the relay is listening for notifications from other processes
 }
 
-// NewRelay creates a Relay. Call Run or Drain to start it.
+// NewRelay creates a [Relay], which does nothing until you call [Relay.Run] or [Relay.Drain]. Call [Store.Setup] first,
+// to create the indexes.
+//
+// By default, h needs all three handlers. A program that uses only some kinds of entries can name those kinds in
+// Config.RelayKinds, and leave the other handlers nil.
 //
 // Returns ErrInvalid if a kind in Config.RelayKinds has no handler, or if a field of cfg is invalid.
 func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
@@ -250,17 +239,20 @@ const (
 	maxWorkersOrBatchSize = 10_000
 )
 
-// Run delivers entries until ctx is done, and then returns nil. Once ctx is done, no more handlers start, and
-// entries that have not started are released. Running handlers get StopTimeout to finish; then their ctx is
-// cancelled and Run waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout plus 2
-// s, even if the server is unavailable.
+// Run delivers entries until ctx is done, and then returns nil. Neither handler errors nor server errors stop it. While
+// a shard is unavailable, it delivers the entries on the others. Only one Run or Drain of a Relay may be active at a
+// time.
 //
-// Server errors do not stop Run. While a shard is unavailable, it delivers the entries on the others. It
-// logs a warning if Setup was never called, or was called with a Config that differs in a setting that all
-// processes must share. Only one Run or Drain may be active at a time.
+// To stop, cancel ctx and wait for Run to return before you close the Store. No more handlers start, and entries that
+// have not started are released to other relays. Running handlers get RelayConfig.StopTimeout to finish; then their ctx
+// is cancelled and Run waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout plus 2 s, even
+// if the server is unavailable.
 //
-// Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside
-// the years 1 to 9999.
+// Run logs a warning if Setup was never called, or was called with a Config that differs in a setting that all
+// processes must share.
+//
+// Returns ErrInvalid if the relay is already running, ctx has an open transaction, or Config.Clock is outside the years
+// 1 to 9999.
 func (r *Relay) Run(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -278,8 +270,9 @@ func (r *Relay) Run(ctx context.Context) error {
 	return translateAlreadyRunningError(r.runner.Run(mongox.MarkRetried(ctx)))
 }
 
-// releaseStrayLeasesAfter returns a function for the end of Run. It releases the leases of writes whose outcome stayed
-// unknown, because no further claim will. It respects the time limit of a stop that begins when ctx ends.
+// releaseStrayLeasesAfter returns a function for the end of Run, which releases stray leases (see timedOutClaims).
+// Normally the next claim releases them, but a stopped relay makes no next claim, so their executions would wait until
+// the leases expire. Once ctx has ended, the function keeps to the deadline of the shutdown.
 func (r *Relay) releaseStrayLeasesAfter(ctx context.Context) (release func()) {
 	limit, end := context.WithCancel(context.WithoutCancel(ctx))
 	unwatch := context.AfterFunc(ctx, func() { time.AfterFunc(runner.StopLimit(r.cfg.StopTimeout), end) })
@@ -295,13 +288,15 @@ func (r *Relay) releaseStrayLeasesAfter(ctx context.Context) (release func()) {
 	}
 }
 
-// Drain delivers entries until none is due by Config.Clock, and returns the number delivered. It is meant for
-// tests and periodic jobs. Executions that are backing off or leased by others are not due. Only one call of
-// Run or Drain may be active at a time.
+// Drain delivers entries until none is due by Config.Clock, and returns the number delivered. It is meant for tests and
+// periodic jobs; a service calls [Relay.Run]. Only one Run or Drain of a Relay may be active at a time.
 //
-// Returns ErrInvalid if the relay is already running or ctx has an open transaction. Any other error is that
-// of ctx or of a claim. A claim's error is a timeout if due executions could not be claimed for
-// Config.OpTimeout, for example because open transactions have locked them.
+// Drain does not return handler errors, and does not wait for retries or future timers. Executions that are backing off
+// or leased by others are not due, so entries can remain after a nil error.
+//
+// Returns ErrInvalid if the relay is already running or ctx has an open transaction. Any other error is that of ctx or
+// of a claim. A claim's error is a timeout if due executions could not be claimed for Config.OpTimeout, for example
+// because open transactions have locked them.
 func (r *Relay) Drain(ctx context.Context) (int, error) {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -389,7 +384,7 @@ func (rs *relaySet) remove(r *Relay) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rest := slices.Clone(rs.all())
-	if i := slices.Index(rest, r); i >= 0 { // remove only one: a second Run call adds r again before it finds that r is already running
+	if i := slices.Index(rest, r); i >= 0 { // only one copy: a rejected second Run has added r too, and must not unregister the first
 		rest = slices.Delete(rest, i, i+1)
 	}
 	rs.relays.Store(&rest)
@@ -496,8 +491,9 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	now := r.store.now()
 	from, _ := r.bound.Current()
 	first, err := r.nextDueAt(ctx, document.Seconds(from))
-	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep
-	// the short interval while any execution is overdue. The poll at the bound's expiry finds those below the bound.
+	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep the short
+	// interval while any execution is overdue. The query above omits executions that were due before r.bound, but
+	// scheduleClaimBelowBound has already scheduled a poll for those.
 	if err == nil && first > now && r.store.notifier.IsListening() {
 		interval = r.pollIntervalWhileListening
 	}

@@ -22,8 +22,8 @@ import (
 // need not wrap the ErrExists of CreateChild, which is permanent by default. Permanent(nil) returns nil.
 func Permanent(err error) error { return runner.Permanent(err) }
 
-// RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff, or at
-// once if d is not positive. The attempt counts. The result is an error even if err is nil.
+// RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff, or at once if d
+// is not positive. The attempt counts toward the retry limit. The result is an error even if err is nil.
 func RetryAfter(d time.Duration, err error) error { return runner.RetryAfter(d, err) }
 
 var errAttemptsExhausted = errors.New("attempts exhausted")
@@ -86,8 +86,9 @@ func (r *Relay) deliverLease(sc *leaseScope) {
 	r.completeLease(sc, p.deliveredUnackedKeys)
 }
 
-// endJobWithoutWork ends a job whose execution has nothing left to deliver. A relay with a lower bound polls every second
-// anyway. Any other relay polls soon, to find work that has woken nobody, such as a commit in the handler's transaction.
+// endJobWithoutWork ends a job whose execution has nothing left to deliver. Normally the runner then polls soon, to
+// find work that sent no wakeup, such as a commit in the handler's own transaction. A busy relay (one whose r.bound is
+// set) polls every second anyway, so it skips that poll.
 func (r *Relay) endJobWithoutWork(job *runner.Job) {
 	if from, _ := r.bound.Current(); from.IsZero() {
 		job.Done()
@@ -99,7 +100,8 @@ func (r *Relay) endJobWithoutWork(job *runner.Job) {
 // isLeaseTimeLimitReached reports whether the lease has been in use too long to start another entry.
 func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 	took := r.store.now() - sc.startedAt
-	// After StuckAfter the lease may be flagged as stuck, and the next entry must not inherit that flag.
+	// After StuckAfter, the stored lease may be flagged as long-running. If the next entry started under that lease,
+	// Store.Stuck would report the new handler call as slow.
 	return took >= leaseTimeSliceSeconds || r.cfg.StuckAfter > 0 && took >= r.cfg.StuckAfter.Seconds()
 }
 
@@ -129,7 +131,7 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 	if index == 0 {
 		attempts, postponements = 1+l.earlierAttemptsThatRanHandler(), l.postponements
 	}
-	err = runner.LimitPostponements(&postponements, err) // scheduleRetry lets the server raise the stored count
+	err = runner.LimitPostponements(&postponements, err) // the new count is unused: scheduleRetry's update increments the stored one
 	switch {
 	case err == nil:
 		p.deliveredCount++
@@ -170,7 +172,9 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 		return nil
 	}
 	wakeups := r.runner.TakeWakeCount(l.ExecutionID)
-	// No commit wakes a Drain. But the handler of a run's timer emits the run's wake event, which needs no second claim either.
+	// A wakeup normally shows that a commit has added entries, but commits send no wakeups to a relay in Drain. When the
+	// timer of a flow run fires, its handler commits the event that continues the run. Assume that event even without a
+	// wakeup, or Drain would need a second claim for each timer.
 	if hasWokenRun := r.store.handlersEndWithAck && len(l.Timers) > 0 && sc.hasHandlerCommitted(); wakeups == 0 && !hasWokenRun {
 		return nil
 	}
@@ -256,9 +260,11 @@ func (r *Relay) deadLetterEntry(sc *leaseScope, f failedAttempt, p *leaseDeliver
 func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	l := sc.lease
 	if sc.leaseReuses > 0 || sc.hasHandlerCommitted() {
-		l.observed.CommitID = document.CommitID{} // a commit has changed the version since the claim, so its commit ID no longer matches
+		l.observed.CommitID = document.CommitID{} // a commit has followed the claim, so a filter on the old commit ID would not match
 	}
-	_, mayBeEnded := sc.leaseEndedByCommit() // a miss of the update that acks all is checked, instead of reported as a lost lease
+	// A commit whose reply was lost may have removed the lease already, so the update would match nothing. With
+	// acksAllEntries set, finishLeases then reads the document instead of reporting a lost lease.
+	_, mayBeEnded := sc.leaseEndedByCommit()
 	leavesNothing := mayBeEnded || canCompleteWithoutUpdatePipeline(l, handled) && !sc.hasHandlerArmedTimer()
 	r.finishLeaseAsync(sc, leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.NoLease, acksAllEntries: leavesNothing}, func() {
 		if l.hasMoreDueEntries {
@@ -267,8 +273,8 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 	})
 }
 
-// finishLeaseAtTimeLimit gives up a lease that the relay has worked on for too long, so that other due
-// executions go first. next is the index of the first entry that was not attempted.
+// finishLeaseAtTimeLimit ends a lease that the relay has worked on for too long, so that other due executions go first.
+// next is the index of the first entry that was not attempted.
 func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
 	rest := storedKeysOfEntries(sc.lease.entries()[next:])
 	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), smallerLeaseExprIfDocNearlyFull: document.NoLease}
@@ -312,7 +318,8 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 			r.reportLeaseLost(sc.lease, err)
 			return
 		}
-		if timers := sc.lease.Timers; len(timers) > 0 { // further overdue timers must not wait for the bound after each lease
+		// The execution may have more overdue timers. Their due time can lie below r.bound, where claims look only once a second.
+		if timers := sc.lease.Timers; len(timers) > 0 {
 			r.bound.Include(timers[0].FireAt)
 		}
 		onSuccess()
@@ -380,7 +387,8 @@ func (s *Store) markHandlerLongRunning(ctx context.Context, l *Lease, handled []
 	return wrapDriverError("record a long-running attempt of", l.ExecutionID, err)
 }
 
-// A crashed process cannot write, so a crash counts as an attempt only if the attempt's start was stored.
+// A process cannot record its own crash. The next claim therefore counts an expired lease as a failed attempt only if
+// the stored lease shows that a handler had started. The functions below store that start.
 
 // startAttempt reports whether the relay may call the handler of d. If not, it has released the lease.
 func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leaseDeliveryProgress) bool {
@@ -411,8 +419,13 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 	return true
 }
 
-// mustStoreStart reports whether the next attempt needs a write. By default, only an execution with a record of crashes or failures
-// pays for it, and only if its lease would otherwise count no crash, or count it against a delivered entry.
+// mustStoreStart reports whether the relay must record in the document that the next handler call is starting. With an
+// explicit MaxAttempts, it always must. Otherwise the write is reserved for executions that have crashed or failed
+// before, in two cases:
+//   - Delivered entries are not yet acked. A crash would count against the first of them, instead of the entry that
+//     caused it.
+//   - The stored lease says that no handler has started. A crash would not count at all, so a poison message could be
+//     retried forever.
 func (r *Relay) mustStoreStart(l *Lease, isLastAttempt, hasUnackedEntries bool) bool {
 	switch {
 	case r.retryPolicy.StoresEveryStart:
@@ -437,8 +450,9 @@ func (s *Store) storeAttemptStart(ctx context.Context, l *Lease, start document.
 	return wrapDriverError("record the start of an attempt of", l.ExecutionID, err)
 }
 
-// deadLetterOvertakenEntry dead-letters an entry that crashed in its last attempt, if a newer entry has since moved ahead of it and
-// restarted the lease's counts. ok is false if the write failed.
+// deadLetterOvertakenEntry dead-letters an entry that crashed the process in its last attempt, but is no longer first
+// in the delivery order. For example, a new event can move ahead of a timer. The lease counts attempts only for its
+// first entry, so without this check the timer would get MaxAttempts new attempts. ok is false if the write failed.
 func (r *Relay) deadLetterOvertakenEntry(sc *leaseScope, p *leaseDeliveryProgress) (ok bool) {
 	l := sc.lease
 	if l.finalAttemptEntryID == "" || !l.handlerNotYetStarted || !r.retryPolicy.StoresEveryStart {

@@ -27,7 +27,7 @@ type leaseFinishRequest struct {
 	update       leaseFinishUpdate
 	onDone       func(err error)
 	isDone       atomic.Bool
-	transientErr error // why the latest try has left the request without a result
+	transientErr error // the error of the latest try; reported if the retries end without a result
 }
 
 // report calls onDone, unless the request already has a result.
@@ -76,10 +76,12 @@ func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
 	}
 }
 
-// finishAll finishes the leases in one batch. If the batch times out or is blocked, it is sent again, because the connection may be
-// dead. The leases are finished individually only if it is blocked again, or on the first try if just one lease is left.
+// finishAll finishes the leases in one batch. If the batch times out or is blocked, the cause may be a dead connection,
+// so finishAll sends the batch once more. If it is blocked again, a transaction has probably locked a document, so
+// finishAll finishes each lease in its own command. A single remaining lease gets its own command without a second
+// batch.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
-	sendAlone, isRepeat := false, requests[0].update.mayBeApplied // a repeat must not occupy the pool again during an outage
+	sendAlone, isRepeat := false, requests[0].update.mayBeApplied // in an outage, one command per lease on every retry would fill the pool
 	finishRest := func() (err error) {
 		if requests = withoutResult(requests); len(requests) > 0 {
 			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
@@ -124,9 +126,9 @@ func (f *leaseFinisher) finishEachAlone(ctx context.Context, requests []*leaseFi
 	})
 }
 
-// finishAlone finishes one lease. Unlike a batch, it waits for the Pool as ordinary writes do, so that locked
-// executions cannot take the connection that renewals need. Its timeout starts after that wait, because giving up early
-// would cause the lease's entries to be delivered again.
+// finishAlone finishes one lease. Unlike a batch, it first waits for a share of the connection pool, as ordinary writes
+// do. Otherwise, writes that wait for locked executions could hold every connection, and lease renewals would fail. The
+// timeout starts after that wait, because giving up early would cause the lease's entries to be delivered again.
 func (f *leaseFinisher) finishAlone(ctx context.Context, req *leaseFinishRequest) (done bool, err error) {
 	ctx, release, err := mongox.PoolOf(f.store.client).Reserve(ctx)
 	if err != nil {
@@ -151,7 +153,9 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
 	defer cancel()
 	watch := batch.Watch{OverdueAfter: overdueAfter, DecideAfter: f.store.cfg.OpTimeout / 2}
-	if len(requests) == 1 { // a probe would repeat the update, and the later of the two would report a lost lease
+	// A probe finishes one lease separately, to test whether a locked document blocks the batch. For a batch of one, the
+	// probe would be the same update, and the later of the two would report a lost lease. Use a short timeout instead.
+	if len(requests) == 1 {
 		ctx, cancel = context.WithTimeout(ctx, min(2*overdueAfter, watch.DecideAfter))
 		defer cancel()
 	} else {

@@ -17,7 +17,7 @@ func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
 	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
 	return document.ClaimParams{
 		Until: until, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff(),
-		Queued: r.retryPolicy.StoresEveryStart, // the claim alone is then no attempt
+		Queued: r.retryPolicy.StoresEveryStart, // a crash then counts as an attempt only after startAttempt has stored the start
 	}, err
 }
 
@@ -45,7 +45,8 @@ func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (lea
 	return leases, c.moreExecutionsDue, wrapDriverError("claim", "", err)
 }
 
-// scheduleClaimBelowBound ensures that a later claim reads the executions that c has omitted.
+// scheduleClaimBelowBound ensures that a later claim reads the executions that c has omitted. A busy relay omits those
+// that were due before r.bound; see package scanbound.
 func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 	from, expiresAt := r.bound.Current()
 	switch usedBound := c.floor > 0; {
@@ -54,13 +55,15 @@ func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 		c.moreExecutionsDue = true
 	case usedBound:
 		r.runner.WakeAt(time.Now().Add(expiresAt.Sub(r.store.systemTime())))
-	case !from.IsZero(): // c has set the bound; wait from now, so that slow polls do not follow each other without a pause
+	case !from.IsZero(): // c has set a new bound. A slow claim may have outlasted it, so wait from now, or polls would run without a pause
 		r.runner.WakeAt(time.Now().Add(scanbound.Lifetime))
 	}
 }
 
 func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
-	if r.store.claims.timedOutClaims.containsExecution(id) { // only a claim that reads first can recognize a stray lease
+	// A timed-out claim of this store may have left a lease on the execution. claimExecution would take it over once it has
+	// expired, and count a crash. ClaimLeases reads the document first, so it recognizes the token and releases that lease.
+	if r.store.claims.timedOutClaims.containsExecution(id) {
 		leases, _, err := r.ClaimLeases(ctx, d)
 		return leases, err
 	}
@@ -95,7 +98,7 @@ func (r relayLeaseSource) Work(job *runner.Job, l *Lease) {
 	r.bound.CountLeases(1)
 	if l.handover != nil {
 		sc.executionAfterLastCommit = l.handover.executionForUpdate()
-		r.reportClaimed(l) // here, because the committer must not run RelayConfig.Observe
+		r.reportClaimed(l) // reported by the worker, so that RelayConfig.Observe does not run inside the caller's Commit
 	}
 	r.deliverLease(sc)
 }
@@ -113,7 +116,7 @@ func (r relayLeaseSource) Release(ctx context.Context, leases []*Lease, done fun
 			if err != nil {
 				r.reportLeaseLost(l, err)
 			}
-			r.bound.Reset() // a released execution keeps its due time
+			r.bound.Reset() // a released execution keeps its old due time, which a bounded claim could omit
 			done(l)
 		})
 	}

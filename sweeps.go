@@ -22,12 +22,15 @@ import (
 // proportional to the result. They take no leases, so do not use them beside a Relay: two handlers could then
 // work on one execution at once.
 
-// PendingOutbox returns up to limit events awaiting delivery, lowest sequence numbers first. A limit of 0
-// means 100. Damaged documents are skipped and reported to Config.OnDamaged.
+// PendingOutbox returns up to limit events awaiting delivery, lowest sequence numbers first. A limit of 0 means 100.
+// Damaged documents are skipped and reported to Config.OnDamaged.
 //
-// PendingOutbox takes one round trip in the steady state. On a standalone server with a majority write
-// concern (the default), a second round trip waits until the entries are journaled. That wait needs the
-// update privilege, and is skipped without it.
+// Deliver each event, and then remove it with [Store.AckOutbox]. PendingOutbox takes no lease, so another caller or a
+// Relay may deliver the same event concurrently.
+//
+// PendingOutbox takes one round trip in the steady state. On a standalone server with a majority write concern (the
+// default), a second round trip waits until the entries are journaled. That wait needs the update privilege, and is
+// skipped without it.
 //
 // Returns ErrInvalid if limit is negative.
 func (s *Store) PendingOutbox(ctx context.Context, limit int) ([]OutboxEntry, error) {

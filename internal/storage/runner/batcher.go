@@ -12,7 +12,8 @@ import (
 type Batcher[T any] struct {
 	// Send is called with each non-empty batch.
 	Send func(batch []T)
-	// OverdueAfter returns how long the next batch waits for a call of Send. Without that bound, the retries of one item would delay all.
+	// OverdueAfter returns how long the next batch waits for the previous call of Send to return. Without that limit, a
+	// Send that keeps retrying one item would delay all later items.
 	OverdueAfter func() time.Duration
 	// MaxBatch is the maximum number of items in a batch.
 	MaxBatch int

@@ -43,7 +43,7 @@ func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
 		if pause := backoff.Delay(err, 0); err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
-			wait.For(ctx, pause) // not even Wake may hurry a claim on an overloaded server
+			wait.For(ctx, pause) // ignores Wake, or each commit would cause another claim on an overloaded server
 		}
 		switch soon := time.Now().Add(minPollInterval); {
 		case polled && (claimed == 0 || err != nil):
@@ -112,7 +112,7 @@ func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 		}
 		st.drainIDsFromWakeCalls()
 		select {
-		case <-st.drainSignal: // this claim serves the signal
+		case <-st.drainSignal: // discard an earlier signal, because the claim below finds its work
 		default:
 		}
 		busy := st.numHeldLeases() > 0

@@ -39,12 +39,17 @@ func IsPostponed(err error) bool {
 	return errors.As(err, &retry) && retry.isPostponed
 }
 
-// maxPostponements outlasts the locks of an abandoned transaction: those last up to 90 s, and each postponement at least 5 s. A limit on
-// time would also be used up by an earlier error's backoff, a pause or an outage, after which one such lock could fail the work.
+// maxPostponements is how often work may be postponed before its failures count as attempts. It must outlast the locks
+// of an abandoned transaction, which last up to 90 s; each postponement lasts at least 5 s.
+//
+// The limit is a count and not a duration. A duration could elapse during an earlier error's backoff, a pause or an
+// outage, and the first lock after that would already count as a failure.
 const maxPostponements = 20
 
-// LimitPostponements adds one to count, which the caller stores with the work, if err postpones that work. Once count has reached its
-// limit, it instead returns err as a failed attempt, whose backoff is at least as long as the postponement.
+// LimitPostponements keeps work from being postponed forever. If err comes from Postpone, it increments count, which
+// the caller stores with the work, and returns err. Once count has reached maxPostponements, it instead returns an
+// error that counts as a failed attempt, and whose backoff is at least as long as the postponement. Other errors are
+// returned unchanged.
 func LimitPostponements(count *int, err error) error {
 	var retry *retryAfterError
 	if !errors.As(err, &retry) || !retry.isPostponed {
@@ -81,7 +86,8 @@ func IsPermanent(err error) bool {
 // HasRetryAfter reports whether err was wrapped by RetryAfter.
 func HasRetryAfter(err error) bool { return errors.As(err, new(*retryAfterError)) }
 
-// Counted marks a non-nil err as a failed attempt. Without it, the relay releases the entry if the handler's ctx has ended.
+// Counted marks a non-nil err as a failed attempt even if the handler's ctx has ended. For an unmarked error, the relay
+// would then release the entry without counting the attempt.
 func Counted(err error) error { return countedError{err} }
 
 type countedError struct{ error }

@@ -14,13 +14,16 @@ import (
 type Reservation[T comparable] struct {
 	runner     *activeRunner[T]
 	reservedAt time.Time
-	// takeWait reports whether Run is still waiting for the reservation. If so, the caller must end that wait.
+	// takeWait returns true at most once, and only if Run is still waiting for the reservation. The caller that gets true
+	// must call activeLeasesAndWorkers.Done.
 	takeWait func() bool
 }
 
 // Reserve reserves a worker. It returns nil unless Run is in progress, a worker is free, and no older work is known to
-// wait. The caller must call End. Run waits for that as long as it would for a claim. Otherwise a stop would leave the
-// write's lease behind.
+// be waiting. The caller must call End.
+//
+// During a shutdown, Run waits for End as long as it would for a claim in flight. Otherwise the process could exit just
+// after the write has taken its lease, and the work would wait until the lease expires.
 func (r *Runner[T]) Reserve() *Reservation[T] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -32,8 +35,9 @@ func (r *Runner[T]) Reserve() *Reservation[T] {
 	return &Reservation[T]{runner: st, reservedAt: now, takeWait: context.AfterFunc(st.inFlightWriteCtx, st.activeLeasesAndWorkers.Done)}
 }
 
-// HandOver passes the lease to the runner, which counts its time from Reserve. It returns false if Run has stopped
-// waiting, or the lease is overdue for a renewal. The caller must then release the lease.
+// HandOver passes the lease to the runner, which measures the lease's age from the call of Reserve. It returns false if
+// Run has stopped waiting for the reservation, or the lease is overdue for a renewal. The caller must then release the
+// lease.
 func (res *Reservation[T]) HandOver(lease T) bool {
 	if time.Since(res.reservedAt) > res.runner.renewInterval() || !res.takeWait() {
 		return false
@@ -55,8 +59,9 @@ func (res *Reservation[T]) End() {
 	}
 }
 
-// reserveForClaim implements Demand.Reserve. Without it, a write could take the worker of a lease that the claim has not
-// marked as queued, and a crash during that lease's wait would count against an untried entry.
+// reserveForClaim implements Demand.Reserve. If workers are free, a claim stores its leases as started, so that a crash
+// counts as an attempt. Without this reservation, a handover could take one of those workers. The claimed entry would
+// then wait, and a crash meanwhile would count against it although its handler never ran.
 func (st *activeRunner[T]) reserveForClaim(n int) (startsAtOnce bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -73,8 +78,9 @@ func (st *activeRunner[T]) setCaughtUp(isCaughtUp bool) {
 type workerReservations struct {
 	forWrites, forClaim int
 	lastReservedAt      time.Time // for a write
-	// isCaughtUp means that no due work is known to wait in the database, so new work overtakes nothing. It holds from a
-	// poll that has taken all due work until the claimer has to wait for a worker. It never holds during Drain.
+	// isCaughtUp means that no due work is known to wait in the database, so a handover would not overtake older work. It
+	// becomes true when a poll has claimed all due work, and false when the claim loop has to wait for a worker. It is
+	// never true during Drain.
 	isCaughtUp bool
 }
 
@@ -93,8 +99,9 @@ func (p *schedulingPolicy[T]) reserveForClaim(n int) (startsAtOnce bool) {
 	return len(p.running)+p.reservations.forWrites+n <= p.workerCount
 }
 
-// unavailableToClaims returns how many idle workers a claim must leave to writes. A slow write loses that right, because a
-// transaction may block it for a long time.
+// unavailableToClaims returns how many idle workers are reserved for handovers, and so must not get claimed work. It
+// ignores the reservations once even the latest is older than maxPrefetchWindow. Otherwise a commit that waits for a
+// transaction's lock would keep a worker idle for that whole time.
 func (r *workerReservations) unavailableToClaims(now time.Time) int {
 	if now.Sub(r.lastReservedAt) > maxPrefetchWindow {
 		return 0

@@ -17,14 +17,19 @@ import (
 // minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
 const minRenewalTimeout = 250 * time.Millisecond
 
-// A job is cancelled half of LeaseFor before its lease expires. To outlast an election that begins just before a renewal, the job must then
-// still have electionAllowance left. More frequent renewals would achieve that too, but a transaction that writes the leased document
-// could then never commit if it spans two of them. So the first renewal comes early, and each renewal makes the lease a little longer.
+// A job is cancelled when only half of LeaseFor is left of its lease. No renewal succeeds during a replica set's
+// election. For a job to survive an election that begins just before a renewal, its cancellation must then be at least
+// electionAllowance away. So the first renewal comes early, and each renewal makes the lease last a little longer than
+// LeaseFor.
+//
+// Renewing more often would also leave that much time. But renewals conflict with a transaction that writes the leased
+// document, and a transaction that always spans two renewals could never commit.
 
 // electionAllowance is the 12 s that MongoDB's manual allows for an election, and a second to find the new primary.
 const electionAllowance = 13 * time.Second
 
-// RenewalFor returns how long a lease lasts after a renewal. A lease below the default is meant to end soon, so it gets no allowance.
+// RenewalFor returns how long a lease lasts after a renewal. A leaseFor below the default is not lengthened for
+// elections, because the user has chosen it for a quick takeover after a crash.
 func RenewalFor(leaseFor time.Duration) time.Duration {
 	if leaseFor < DefaultLeaseFor {
 		return leaseFor
@@ -32,7 +37,8 @@ func RenewalFor(leaseFor time.Duration) time.Duration {
 	return max(leaseFor, leaseFor-leaseFor/4+electionAllowance)
 }
 
-// firstRenewalAge returns when a lease is first renewed after its claim. A job of half that time costs no renewal.
+// firstRenewalAge returns how long after its claim a lease is first renewed. A job that ends within half of that time
+// is never renewed, even when takeLeasesToRenew includes leases early.
 func (st *activeRunner[T]) firstRenewalAge() time.Duration {
 	return st.renewInterval() - (RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor)
 }
@@ -63,11 +69,12 @@ func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 	}
 }
 
-// takeLeasesToRenew returns no leases before next, when the first is due. It then includes those that are nearly due, to save commands.
+// takeLeasesToRenew returns the leases to renew now, and the timeout for that renewal. If no renewal is due, it returns
+// only next, the time to call it again. Otherwise it also includes the leases that are nearly due, to save commands.
 func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout time.Duration, next time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	timeout, next = st.renewInterval(), now.Add(st.firstRenewalAge()) // next allows for a lease that is yet to be claimed
+	timeout, next = st.renewInterval(), now.Add(st.firstRenewalAge()) // the earliest renewal of a lease that is claimed from now on
 	for l, h := range st.heldLeases {
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
@@ -81,14 +88,16 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 	}
 	for _, l := range leases {
 		h := st.heldLeases[l]
-		if h.renewAt = now.Add(st.renewInterval()); h.hasRenewalFailed { // a command to a silent former primary must leave time for another
+		// After a failure, this renewal may go to a former primary that never replies. Time out early enough to try again
+		// before the job is cancelled.
+		if h.renewAt = now.Add(st.renewInterval()); h.hasRenewalFailed {
 			timeout = min(timeout, max(h.cancelAt.Sub(now)/2, st.overdueRenewalAge()))
 		}
 	}
 	return leases, timeout, next
 }
 
-// retryFailedRenewals makes the leases due again that have not been renewed since began.
+// retryFailedRenewals schedules an early retry for each lease that the renewal started at began has failed to extend.
 func (st *activeRunner[T]) retryFailedRenewals(leases []T, began time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -123,7 +132,8 @@ func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout 
 	}
 }
 
-// overdueRenewalAge returns how long a renewal can take on a server that is only as slow as it has been.
+// overdueRenewalAge returns how long a renewal may take, given the server's latest write latency, before it is
+// suspected of being blocked.
 func (st *activeRunner[T]) overdueRenewalAge() time.Duration {
 	return max(4*time.Duration(st.writeLatency.Load()), minRenewalTimeout)
 }

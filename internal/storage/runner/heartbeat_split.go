@@ -55,7 +55,7 @@ func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, late
 	deadline, _ := ctx.Deadline()
 	select {
 	case <-groupsEnded:
-	case <-time.After(max(time.Until(deadline)/2-3*latency, latency/16)): // every group may be blocked, so leave time for the rest
+	case <-time.After(max(time.Until(deadline)/2-3*latency, latency/16)): // all groups may be blocked; leave time for single renewals
 	}
 	r.renewRemainingAlone(ctx, min(time.Until(deadline), st.renewInterval()/2)/2)
 	cancelSharedIfHalfRenewed()
@@ -65,7 +65,8 @@ func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, late
 	}
 }
 
-// renewInGroups gives up when no group has succeeded for stallAfter, because each blocked group holds a connection.
+// renewInGroups renews the leases with one command for each group from rowsAndColumns. It gives up when no group has
+// succeeded for stallAfter, because each blocked command holds a connection.
 func (r *splitRenewal[T]) renewInGroups(ctx context.Context, stallAfter time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

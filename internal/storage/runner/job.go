@@ -45,8 +45,9 @@ func (j *Job) CleanupContext() context.Context {
 // interrupted it.
 func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
-// DoneAndEmpty is like Done, but for a lease that has left no work, not even for later. That saves a poll, which would
-// step over the deleted index keys of all recent handovers: they lie in the future, where no lower bound can skip them.
+// DoneAndEmpty is like Done, but for a lease that has left no work, not even for later. It skips the poll that normally
+// follows a job. Under load that poll is slow: each finished handover leaves a deleted index key at its lease's expiry
+// time, and the query for the next due time steps over all those keys.
 func (j *Job) DoneAndEmpty() {
 	j.leftNoWork = true
 	j.Done()

@@ -19,7 +19,7 @@ type Item struct {
 type Demand struct {
 	Limit         int  // maximum number of leases
 	FirstAttempts bool // claim only work that has never been attempted
-	IsDrain       bool // no poll follows, so the claim must report more work if it has omitted any
+	IsDrain       bool // Drain does not poll again, so a claim that has omitted any due work must report that there is more
 	Exhaustive    bool // a claim that finds nothing ends Drain, so it must not skip an unavailable shard
 
 	// Reserve keeps workers free for the n leases that the claim is about to take, and reports whether all can start at once.
@@ -139,7 +139,8 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 		}
 	}
 	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
-	// Only large documents shrink a claim. A slow server would need even longer for many small claims.
+	// Shrink the next claim if the documents are large, to keep within maxClaimBytes. Do not shrink it because this claim
+	// was slow: a slow server would need even longer for many small claims.
 	p.currentClaimSize = min(2*p.currentClaimSize, p.maxClaimSize, max(maxClaimBytes/max(bytes/len(tasks), 1), 1))
 }
 
@@ -192,7 +193,8 @@ func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if p.heldLeaseCount--; t.Retry {
 		p.adjustCountOfLeasesForRetries(now, -1)
 	}
-	// Suspects wait for the end of a lease, not of its handler, because a crash also counts against work whose result is not stored.
+	// A suspect's last attempt waits for startedLeaseCount to reach zero. Decrement it only now, and not when the handler
+	// returns: until the result is stored, a crash caused by the suspect would count against this task too.
 	if !t.startedAt.IsZero() {
 		p.crashSuspects.addStartedLeases(-1)
 	}

@@ -38,11 +38,11 @@ func NewRetryPolicy(maxAttempts int, giveUpAfter time.Duration, backoff func(att
 	return RetryPolicy{cmp.Or(maxAttempts, defaultMaxAttempts), giveUpAfter, backoff, maxAttempts > 0}
 }
 
-// CountedAttempts returns how many earlier attempts count toward MaxAttempts. Normally all do. If GiveUpAfter
-// is set, handler errors are limited by time instead, so only consecutive process crashes count.
+// CountedAttempts returns how many earlier attempts count toward MaxAttempts. If GiveUpAfter is zero, all do. Otherwise
+// only consecutive process crashes count.
 //
-// Errors are limited by time because a receiver can be down for days. Crashes are limited by number because each also interrupts other
-// work.
+// Handler errors are then limited by time, because a receiver can be down for days. Crashes are still limited by
+// number, because each crash also interrupts other work.
 func (p RetryPolicy) CountedAttempts(attempts, crashes int) int {
 	if p.GiveUpAfter != 0 {
 		return crashes

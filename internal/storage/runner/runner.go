@@ -20,7 +20,9 @@ import (
 // shutdown cancels their contexts shortly after it cancels the handlers, so that leases can be released.
 type Source[T comparable] interface {
 	// ClaimLeases takes leases on due work. The bool reports whether another claim would probably find more.
-	// It is not named Claim, because the linker keeps every method that shares a name with one of a generic interface.
+	//
+	// It is not named Claim, because the linker keeps every method that has the name of a generic interface's method. That
+	// would keep Store.Claim in programs that never call it.
 	ClaimLeases(ctx context.Context, d Demand) (leases []T, more bool, err error)
 	// ClaimOne takes a lease on the work with the given ID, if that work is due.
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
@@ -123,8 +125,9 @@ func (r *Runner[T]) Drain(ctx context.Context) error {
 	return r.run(ctx, true, func(st *activeRunner[T]) error { return st.claimUntilIdle(ctx) })
 }
 
-// RetryPeriod returns how long to retry a write under a lease after transient errors. That is as long as the lease lasts, except that a
-// long lease must not keep Drain from returning during an outage.
+// RetryPeriod returns how long to retry a write under a lease after transient errors. That is normally LeaseFor. In
+// Drain it is at most DefaultLeaseFor: with a lease of an hour, an outage would otherwise keep Drain from returning for
+// that hour.
 func (r *Runner[T]) RetryPeriod() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -195,7 +198,7 @@ func (r *Runner[T]) run(ctx context.Context, isDrain bool, claimWork func(*activ
 	background.Go(func() { st.watchLongRunningAttempts(renewCtx) })
 
 	err := claimWork(st)
-	st.setCaughtUp(false) // no reservation may begin during the wait
+	st.setCaughtUp(false) // makes Reserve fail, so that no commit adds a lease during the Wait below
 	st.activeLeasesAndWorkers.Wait()
 	stopRenewing()
 	background.Wait()

@@ -6,17 +6,15 @@ import (
 )
 
 // Suspects isolates the work that crashes the process, so that work that merely ran at the same time is not
-// dead-lettered too. All runners of a store share one Suspects, because a crash kills them all. The zero
-// value is ready to use.
+// dead-lettered too. All relays of a mongostore.Store share one Suspects, as do all handlers of an outbox.Bus, because
+// a crash kills them all. The zero value is ready to use.
 //
-// Work that was running during repeated crashes is a suspect. The number of suspects that may run at once
-// starts at the worker count and halves with each crash after the first. For a suspect's last allowed
-// attempt, other work is paused so that the suspect runs alone. Pauses in close succession total at most one
-// lease duration.
+// Work that was running during repeated crashes is a suspect. The number of suspects that may run at once starts at the
+// worker count and halves with each crash after the first. A suspect that hangs stops counting against that limit after
+// LeaseFor, or after 10 times LeaseFor in its last attempt.
 //
-// The runners that share a Suspects are all relays of a mongostore.Store, or all handlers of an outbox.Bus. A suspect that hangs stops
-// counting against the limit after LeaseFor, or after 10 times LeaseFor in its last attempt. The total of the pauses is reset after 10
-// times LeaseFor without a pause.
+// For a suspect's last allowed attempt, other work is paused so that the suspect runs alone. These pauses total at most
+// LeaseFor. The total is reset after 10 times LeaseFor without a pause.
 type Suspects struct {
 	mu                   sync.Mutex
 	runningCrashSuspects map[*Item]crashSuspectConcurrencyLimit

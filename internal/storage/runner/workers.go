@@ -51,7 +51,9 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	for _, t := range tasks {
 		st.heldLeases[t.leaseHandle.sourceLease], st.heldLeasesByID[t.ID] = t.leaseHandle, t.leaseHandle
 	}
-	now := time.Now() // read once, or a pause of this goroutine would release leases that idle workers could start
+	// Both calls get the same time. If this goroutine stalled between two readings, the new leases would seem to have waited
+	// too long, and would be released although workers are idle.
+	now := time.Now()
 	st.policy.enqueueClaimedTasks(now, claimSentAt, d, tasks)
 	st.dispatchLeasesLocked(now, false)
 	if len(leases) == 0 {
