@@ -419,8 +419,8 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 	return true
 }
 
-// mustStoreStart reports whether the relay must record in the document that the next handler call is starting. With an
-// explicit MaxAttempts, it always must. Otherwise the write is reserved for executions that have crashed or failed
+// mustStoreStart reports whether the relay must record in the document that the next handler call is starting. With a
+// positive MaxAttempts, it always must. Otherwise the write is reserved for executions that have crashed or failed
 // before, in two cases:
 //   - Delivered entries are not yet acked. A crash would count against the first of them, instead of the entry that
 //     caused it.
