@@ -27,40 +27,33 @@ import (
 // Changes holds everything that one Commit writes besides the snapshot. The zero value writes only the
 // snapshot. Commit neither modifies nor retains it.
 type Changes struct {
-	// Emits are events to deliver, in this order.
+	// Emits are events to deliver, in this order and after the execution's earlier events.
 	Emits []Emit
 	// Spawns are child executions to create, in this order.
 	Spawns []Spawn
 	// Timers are armed and cancelled in order; the last operation on a path wins.
 	Timers []TimerOp
 	// Processed is the ID of the event that this commit handles, or empty. The execution keeps the latest
-	// Config.ProcessedMax IDs for deduplication.
+	// Config.ProcessedMax IDs, which LoadForEvent and Update check. Commit itself does not skip a duplicate.
 	Processed string
-	// Trace is a step to append to the execution's timeline, or nil. It can be a map, a bson.D or a struct
-	// (with bson tags, else json tags), and follows the encoding rules of Spawn.Input. The store numbers the
-	// steps, and writes each number to the step's "index" field. Atlas Free and Flex clusters allow a document only 50 levels of nesting,
-	// which limits the depth of Trace and Spawn.Input. An execution's state is not affected, because it is not stored as nested BSON.
+	// Trace is a step to append to the execution's timeline, or nil. It can be a map, a bson.D or a struct (with bson
+	// tags, else json tags), and is encoded like Spawn.Input. The store numbers the steps in their "index" field.
 	Trace any
-	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along
-	// with their dead letters. If an entry's Token belongs to a lease that was lost, the commit fails with
-	// ErrLeaseLost. To cancel the retry of a failed event from a timer's handler, see PassedEntries.
+	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along with their dead
+	// letters. If an entry's Token belongs to a lease that was lost, the commit fails with ErrLeaseLost. So a handler that
+	// acks its entry in its commit applies that commit once.
 	//
-	// An ack removes a timer only if the timer is still set for its FireAt. If the same commit, or a later
-	// one under the same lease, arms the timer again, the new timer is kept even if its time is unchanged.
-	// Acking the old timer a second time under that lease does not remove the new timer.
+	// An ack removes a timer only if the timer is still set for its FireAt; see docs/store-reference.md#acks. To cancel
+	// the retry of a failed event from a timer's handler, see PassedEntries.
 	Acks []Entry
-	// ReplaceSnapshot overwrites the stored snapshot, and the labels if the execution implements Labeled. By
-	// default a commit keeps stored JSON fields that the execution's Go type lacks, because a newer release
-	// of the program may have written them. It also keeps the labels that describe those fields. Set
-	// ReplaceSnapshot to erase both, for example after removing a struct field or tagging it json:"-".
-	//
-	// A default commit may have to read the stored snapshot to find such fields. ReplaceSnapshot skips that
-	// read. It has no effect on a new execution or with a custom Config.Codec.
+	// ReplaceSnapshot overwrites the stored snapshot, and the labels if the execution implements Labeled. By default a
+	// commit keeps stored JSON fields that the Go type lacks, and their labels, because a newer release of your program
+	// may have written them. Set ReplaceSnapshot to erase them, for example after removing a struct field. It has no
+	// effect on a new execution or with a custom Config.Codec. See docs/snapshots.md.
 	ReplaceSnapshot bool
 }
 
-// Emit is an event for another execution or an external system. The store does not tie events to Go types, because it must hold the events
-// of any engine that is built on it.
+// Emit is an event for another execution or an external system.
 type Emit struct {
 	// TargetID is the ID of the receiving execution, or empty if there is none.
 	TargetID string
@@ -75,11 +68,8 @@ type Spawn struct {
 	ChildID string
 	// RootPath is the path of the workflow node at which the child starts; may be empty.
 	RootPath string
-	// Input is any value that encodes as a BSON document; nil means an empty document. It is stored in the
-	// context field. A nested type without exported fields, such as a decimal, big.Int or netip.Addr, is
-	// stored as its text form, or else as its JSON converted to BSON. A json.Number becomes a Decimal128 if a
-	// double would change it. A value that would lose data is rejected, with its path in
-	// ValidationError.Field, such as Changes.Spawns[0].Input.items[2].amount.
+	// Input is any value that encodes as a BSON document; nil means an empty document. A value that would lose data is
+	// rejected with ErrInvalid. See docs/store-reference.md#bson-values.
 	Input any
 }
 
@@ -87,9 +77,8 @@ type Spawn struct {
 type TimerOp struct {
 	// Path identifies the timer within the execution. It is any text without NUL.
 	Path string
-	// FireAt is the timer's due time, in the years 1 to 9999. It must not be zero unless Cancel is set. It is
-	// stored as floating-point seconds, so microseconds are exact only from 1698 until March 2242. The
-	// rounding error is at most 0.25 µs today, 1 µs until 2514, 2 µs until 3058 and 15 µs in 9999.
+	// FireAt is the timer's due time, in the years 1 to 9999. It must not be zero unless Cancel is set. It is stored to
+	// the microsecond, except for distant dates; see docs/limits.md#clocks.
 	FireAt time.Time
 	// Cancel removes the timer. Cancelling a timer that is not armed is not an error.
 	Cancel bool
@@ -99,7 +88,8 @@ type TimerOp struct {
 type CommitResult struct {
 	// Version is the execution's version after the commit.
 	Version int64
-	// OutboxSeqs and SpawnSeqs are the sequence numbers assigned to Emits and Spawns, in order.
+	// OutboxSeqs and SpawnSeqs are the sequence numbers assigned to Emits and Spawns, in order. They increase within an
+	// execution, and can have gaps.
 	OutboxSeqs, SpawnSeqs []int64
 	// Deduplicated reports that the call was a duplicate. The meaning depends on the method:
 	//   - Commit: Changes.Processed was already recorded. The other changes were still applied.
@@ -108,9 +98,8 @@ type CommitResult struct {
 	Deduplicated bool
 }
 
-// encodeCommitContents validates and encodes the arguments of Commit, without writing to the database. The
-// snapshot must contain the new version, so h.Version is incremented during encoding and then reset.
-// Commit calls it first, so that an invalid commit costs no round trip and no sequence number.
+// encodeCommitContents validates and encodes the arguments of Commit, without writing to the database. Commit calls it
+// first, so that an invalid commit costs no round trip and no sequence number.
 func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Execution, ch *Changes) (*document.Contents, error) {
 	now, err := s.validatedNowSeconds()
 	if err != nil {

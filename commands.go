@@ -54,9 +54,10 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	})
 }
 
-// readerByID returns the collection handle for reading executions by ID on a user's behalf. Once such a read has seen a
-// transaction's write on one shard, it must see that transaction's writes on all shards. In a session, or with a write
-// concern weaker than majority, the plain handle is returned and this guarantee does not apply.
+// readerByID returns the collection handle for reading executions by ID on a user's behalf. On a sharded cluster its
+// reads are linearizable, because shards commit their parts of a transaction at different times. Without that, a
+// handler could receive an event and then load an execution that lacks a write of the same transaction. In a session,
+// or with a write concern weaker than majority, readerByID returns the plain handle, which has no such guarantee.
 func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
 	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
 		return s.executions.Collection, nil
@@ -137,7 +138,8 @@ func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update a
 	return res.MatchedCount, resent, nil
 }
 
-// updateExecutions updates n executions in one command. See sharding.Routing.Updates for build.
+// updateExecutions updates n executions in one command. build returns the filter and the update for the executions with
+// the indexes from to to-1. It is called once for all of them, or behind a router once for each.
 func (s *Store) updateExecutions(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (*mongo.BulkWriteResult, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

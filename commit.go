@@ -15,62 +15,27 @@ import (
 	"github.com/execstore/mongostore/internal/storage/sequence"
 )
 
-// Commit writes the snapshot of exe and all of ch in one atomic update. It uses optimistic concurrency: the
-// update is a compare-and-swap that applies only if the stored version equals the Version in exe's Header,
-// and increments it. A first commit (Version 0) inserts the document.
+// Commit writes exe and all of ch in one atomic update, and increments exe's Version. The update applies only if the
+// stored version equals that Version. Version 0 creates the execution. Commit joins an open transaction in ctx. Most
+// callers want [Store.Update].
 //
-// Each emitted event gets a sequence number above those of the execution's earlier events; spawns are
-// numbered likewise. Entries are delivered in that order. CommitResult holds the numbers, which can have gaps.
+// After a conflict, load the execution and make your change again, unless the *ConflictError has Own set: your earlier
+// call was then applied. After ErrUnknownOutcome or a driver error, repeat the call with the same exe and ch, without
+// reloading. The commit is applied at most once. No error changes exe's Version.
 //
-// If a relay of this Store is running and has a free worker, the update may also take the lease for it. A handler can
-// then start before Commit returns, but never before the commit is durable.
+// Commit records ch.Processed, but does not reject a duplicate event. Load with [Store.LoadForEvent], and skip the
+// commit if the event was seen.
 //
-// This handover of the events to the relay requires all of the following:
-//   - The relay is in Run, serves the execution, and knows of no older work.
-//   - The execution has no lease, backoff, pause or due entry. A commit just after another usually finds the earlier commit's lease, so
-//     its events are claimed later.
-//   - The commit is outside a transaction, and has at most 20 events and no spawn, ack or due timer.
-//
-// If the process dies between a handover and the start of the handler, the events wait for RelayConfig.LeaseFor. Events that a handler
-// commits to its own execution need no claim either. RelayConfig.Observe still reports all these events as "claimed". The Bus of package
-// outbox has no handover.
-//
-// If the reply is lost, Commit queries the server for the outcome, for at least Config.OutcomeTimeout even if
-// ctx has ended. After any error the Version in memory is unchanged, and repeating the call with the same
-// value and changes applies the commit at most once. If the value's encoding is not deterministic, the
-// repeated call reports an applied commit as a *ConflictError with Own set. A first commit can recreate an
-// execution that is deleted meanwhile; see docs/limits.md#lost-replies.
-//
-// With the default Codec, the stored snapshot keeps data that exe's type cannot represent, such as unknown
-// members and extra digits, unless ch.ReplaceSnapshot is set; see docs/snapshots.md. This costs one more
-// round trip for a value that was not loaded or committed before.
-//
-// If ctx carries an open transaction, the update joins it, the Version in memory is incremented at once, and
-// nothing is retried. Load inside the callback, and discard the value after an abort.
-//
-// Keep a transaction short if it creates an execution. Another first commit with the same ID waits for the transaction, and delays the
-// concurrent first commits of its process by about a second. If one of those executions is deleted or reaches version 8 within that
-// second, its creator gets ErrUnknownOutcome. Load the execution after that error.
-//
-// A commit normally takes one round trip. Emits and spawns each add one for their sequence numbers, unless Config.SeqBlock has reserved
-// them. These two are sent concurrently, or as one on a standalone whose counters no other process uses. A conflict adds one round trip. A
-// duplicate event, an ack of a dead letter, or a failed handover to this store's relay adds two.
-//
-// Suppose that a commit is applied, its reply is lost, and the database user loses access but regains it immediately. If the execution has
-// meanwhile been deleted or had eight more commits, Commit can return ErrConflict for the applied commit. Update responds to a conflict by
-// running its function again, so set UpdateOptions.EventID to let it recognize the duplicate. That does not help if the execution was
-// deleted.
-//
-// A snapshot or an event is rejected with ErrInvalid if it contains invalid UTF-8, or is nested over 10,000 levels deep.
-//
+// Returns ErrConflict if another writer committed first. The error also matches ErrExists if a first commit finds an
+// existing execution, and ErrNotFound if the execution was deleted.
+// Returns ErrUnknownOutcome if the store could not learn whether the commit was applied. It tries for at least
+// Config.OutcomeTimeout, even after ctx ends.
 // Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
-// Returns ErrConflict if another writer committed first, ErrExists if a first commit finds an existing
-// execution, and ErrNotFound (with ErrConflict) if a loaded execution was deleted.
 // Returns ErrTooLarge if the document would exceed 16 MiB.
 // Returns ErrLeaseLost if the Token of an acked entry no longer holds the lease.
 // Returns ErrDamaged if the document or a counter has a field of the wrong type.
-// Returns ErrUnknownOutcome if the outcome could not be determined in time. On a replica set, it also
-// wraps the error of a server that rejects both the write and the read that would show its outcome.
+//
+// See docs/store-reference.md#commits, and docs/limits.md#lost-replies for two exceptions to "at most once".
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {
@@ -108,6 +73,8 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 	contents.Acks.MayEndLease = scope.mayEndLease(contents)
 	start := time.Now()
 	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
+	// A commit must not fail because of optional data. If the document is full, retry without the times of the trace steps,
+	// then without the metadata of Config.Carry, then without the lease's record of acks.
 	if errors.Is(err, ErrTooLarge) && !inTransaction && contents.Trace != nil {
 		contents.DropsTraceTimes = true
 		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
@@ -124,7 +91,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 	}
 	h.recordAppliedCommit(a)
 	woke := !a.isHandedOver && s.wakeRelaysAfterCommit(ctx, a, inTransaction)
-	if !inTransaction { // the lease caches the committed state to save a read, but not if a transaction could still undo it
+	if !inTransaction { // cache the committed state for the handler's next Update, unless an abort could still undo the commit
 		scope.recordCommit(h, a, woke, time.Since(start))
 	}
 	return CommitResult{
@@ -156,13 +123,15 @@ type commitAttempt struct {
 	sendUnbatched        bool // this is a resend, which must not share a command with other commits
 	insertWasProcessed   bool // the server has processed the commit's insert, but the result was lost
 	resendOutcomeUnknown bool // the commit was resent on its own, and the outcome of that resend is unknown
-	isConfirmedByReply   bool // the server's reply to the latest send has shown that this send was applied
+	isConfirmedByReply   bool // the server's reply to the latest send reported success
 
-	offeredToken string // token of the lease that the first send has tried to take, if any
-	isHandedOver bool   // a relay has the commit's events and their lease
+	offeredToken string // token of the lease that the first send tried to take for a local relay, if any
+	isHandedOver bool   // the commit took the lease, and a local relay has received its events in memory
 }
 
-// dropShortcuts makes the commit's next send independent of the stored entries and lease.
+// dropShortcuts turns off two optimizations for the commit's next send: overwriting the stored list of events, and
+// taking the lease for a local relay. Both keep the update from matching if another writer has added an event or taken
+// the lease.
 func (a *commitAttempt) dropShortcuts() { a.MayReplaceEvents, a.NewLease = false, nil }
 
 // prepareCommitAttempt assigns a commit its ID and sequence numbers. If the caller is repeating a commit
@@ -176,7 +145,8 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 	}
 	a := &commitAttempt{Commit: document.NewCommit(contents, h.cachedDocumentState())}
 	switch {
-	case inTransaction && a.OldVersion == 0: // check first whether the execution exists, because a duplicate-key error would abort the caller's transaction
+	// Check first whether the execution exists, because a duplicate key error would abort the caller's transaction.
+	case inTransaction && a.OldVersion == 0:
 		if _, err := s.checkCommitStatusAndPrepareResend(ctx, h, a, nil); err != nil {
 			return nil, err
 		}
@@ -197,7 +167,7 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 		return nil
 	}
 	for _, kind := range document.SequencedKinds {
-		if count[kind] > 0 && a.Base.SeqHigh[kind] >= document.CountLimit { // raising the counter that far would exhaust it for all executions
+		if count[kind] > 0 && a.Base.SeqHigh[kind] >= document.CountLimit { // one damaged document must not raise the shared counter to its limit
 			return &DamagedError{ExecutionID: a.ID, Field: "seq_hi." + kind.Name(), Reason: "or the number of an entry is too high"}
 		}
 	}
@@ -207,7 +177,8 @@ func (s *Store) allocateSequenceNumbers(ctx context.Context, a *commitAttempt) e
 	for began := time.Now(); ; { // at worst a retry leaves a gap in the numbers
 		tryBegan := time.Now()
 		err := mongox.Retry(ctx, func(ctx context.Context) error { return s.tryAllocateSequenceNumbers(ctx, a, count) })
-		// A shared increment has Config.OpTimeout as its limit. An earlier failure to find a server is due to the client's own timeout.
+		// Concurrent commits share one increment, which times out after Config.OpTimeout even if ctx has time left, so try again.
+		// Do not retry if the driver gave up finding a server sooner than that: the user chose that shorter timeout.
 		isCutShort := hasDeadline && mongo.IsTimeout(err) && (!mongox.IsNotSent(err) || time.Since(tryBegan) >= s.cfg.OpTimeout)
 		mayRetry := isCutShort || mongox.IsOverloaded(err) && time.Since(began) <= s.cfg.OpTimeout
 		if !mayRetry || ctx.Err() != nil || !backoff.Wait(ctx, err, 0) {
@@ -230,12 +201,16 @@ func (s *Store) tryAllocateSequenceNumbers(ctx context.Context, a *commitAttempt
 	return err
 }
 
-// applyCommit sends the commit. If the update matches no document, it reads the document to find out why, and
-// then either adjusts and resends the commit or returns an error.
+// applyCommit sends the commit. If the update matches no document, it reads the document to find out why, and then
+// either adjusts and resends the commit or returns an error.
 //
-// The filter requires the loaded version and that version's commit ID, which tells a recreated execution from the original. It also checks
-// that the event is new, the next trace index, the times of acked timers and the lease token. After a duplicate key error of a first
-// commit, the read shows whether the document is another writer's, this commit's, or only a trace.
+// The update's filter requires the loaded version. It also requires that version's commit ID, so that it cannot match
+// an execution that was deleted and recreated. A resend can fix three other conditions of the filter: that the
+// processed event's ID is new, the next trace index, and the times of acked timers. It cannot fix a lease token that
+// has changed.
+//
+// If a first commit gets a duplicate key error, the read shows whether the existing document is another writer's, this
+// commit's, or holds only steps from AppendTrace.
 func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) error {
 	const maxSends = 4
 	var sendErr error
@@ -249,7 +224,7 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		matched, sendErr = s.sendCommit(ctx, a)
 		if errors.Is(sendErr, batch.ErrRejected) {
 			s.rememberIfDriverMayHaveRetried(ctx, h, a)
-			a.sendUnbatched = true // if a second batch matched nothing, the commit would wrongly appear to have failed
+			a.sendUnbatched = true // the rejected batch may have applied the commit, and a second batch would then report it as failed
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
 		if a.isConfirmedByReply = matched; matched {
@@ -274,7 +249,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 		// The call above reads the document to learn whether the commit was applied. If that read could not
 		// be sent, the outcome is unknown: a write error describes only the last of the driver's tries.
 		readNotSent := mongox.IsNotSent(err) && !mongox.IsNotSent(sendErr)
-		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil { // a write that was applied but returned an error may not be journaled yet
+		// A write that was applied but returned an error also needs resolving, because it may not be journaled yet.
+		if s.isCommitOutcomeUncertain(h, err) || readNotSent || status == writeApplied && writeErr != nil {
 			return s.resolveUnknownOutcome(ctx, h, a, cmp.Or(err, sendErr))
 		}
 		if status != writeNeedsResend {
@@ -342,8 +318,9 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// updateBatcherFor spreads the commits of runs with tickets over two batchers. The server executes a batch on one thread, and
-// a slot is idle until the whole batch has ended.
+// updateBatcherFor returns the batcher for a commit. Commits of workflow runs that use a concurrency or rate limit
+// (Tickets) alternate between two batchers. The server executes a batch on one thread, and a run cannot use its slot in
+// the limit until the whole batch has ended, so two smaller batches leave slots idle for less time.
 func (s *Store) updateBatcherFor(a *commitAttempt) *batch.Group[batch.Update, bool] {
 	if a.Tickets != nil && s.ticketedCommits.Add(1)%2 == 0 {
 		return s.secondUpdateBatcher

@@ -32,7 +32,8 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	h.rememberUnknownOutcomeCommit(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
-	seen := false                                            // true once a read has found the commit in the document; the commit may not be journaled yet
+	// seen is true once a read has found the commit in the document. The commit may not be journaled yet.
+	seen := false
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	var backoff mongox.Backoff
 	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
@@ -45,10 +46,10 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 			return reply.Err
 		}
 		a.insertWasProcessed = a.insertWasProcessed || errors.As(cmp.Or(reply.Err, cause), new(*mongox.BlockedError))
-		// An insert has no filter. If a resend overtook the batch, the batch could later recreate the execution
-		// after its deletion.
+		// Do not resend a first commit while its batch is in flight. If the resend succeeded and the caller then deleted
+		// the execution, the batch's late insert would create it again.
 		mayResend := !inFlight || a.OldVersion > 0
-		round, cancel := resolveCtx, func() {} // in the end only each command is limited, and that limit grows
+		round, cancel := resolveCtx, func() {} // timeout is 0 once it has outgrown its maximum; each command still has its own
 		if timeout > 0 {
 			round, cancel = context.WithTimeout(resolveCtx, timeout)
 		}
@@ -78,8 +79,8 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 // reading the document and resending concluded; nil means applied. If the commit was first sent in a batch,
 // that batch's reply may still arrive, and can show that a seemingly failed commit succeeded.
 func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header, a *commitAttempt, firstBatch *batch.PendingError[bool], finalErr error) error {
-	// After a conflict, the batch's update cannot match either. Its insert still can, if the other writer's
-	// execution is deleted.
+	// A conflict is final for an update, because the batch's copy requires the same outdated version. It is not final for
+	// an insert: the batch's copy can still succeed if the other writer's execution is deleted first.
 	conflict := errors.Is(finalErr, ErrConflict)
 	if firstBatch == nil || finalErr == nil || conflict && a.OldVersion > 0 {
 		return finalErr
@@ -135,7 +136,8 @@ func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttem
 	}
 	h.rememberUnknownOutcomeCommit(a) // update h's copy of the attempt, because preparing the resend may have changed it
 	matched, err := s.sendCommit(ctx, a)
-	a.resendOutcomeUnknown = a.resendOutcomeUnknown || err != nil && !mongox.IsNotSent(err) // even a server error leaves the outcome unknown: the driver may have retried a write that succeeded
+	// Even a server error leaves the outcome unknown, because the driver may have retried a write that succeeded.
+	a.resendOutcomeUnknown = a.resendOutcomeUnknown || err != nil && !mongox.IsNotSent(err)
 	switch {
 	case err == nil || a.Mode == document.ModeInsert && mongo.IsDuplicateKeyError(err):
 		return matched, nil, nil
@@ -235,32 +237,37 @@ func (s *Store) checkCommitStatusAndPrepareResend(ctx context.Context, h *Header
 	return writeNeedsResend, nil
 }
 
-// classifyWrite reads the document to learn whether a commit was applied, has failed or can be resent.
-// writeErr is the write's error, or nil if the write matched no document. classifyWrite may update the
-// header's list of unconfirmed commits.
+// classifyWrite reads the document to learn whether a commit was applied, has failed or can be resent. writeErr is the
+// write's error, or nil if the write matched no document. classifyWrite may update the header's list of commits with an
+// unknown outcome.
 //
-// For an unanswered commit from version 4 to 5, the first of these cases decides. If slot 5 holds the commit's ID, it was applied. If slot
-// 5 holds the ID of the caller's previous unconfirmed commit, the result is ErrConflict with Own. If slot 4 still holds the loaded commit,
-// version 4 means a resend, and versions 5 to 11 mean ErrConflict. Any other document may be a recreated execution, so the outcome is
-// unknown.
+// A document keeps the commit IDs of its last eight versions. For a commit from version 4 to 5 that got no reply, the
+// first matching case decides:
+//   - Version 5 has this commit's ID: the commit was applied.
+//   - Version 5 has the ID of the caller's earlier unconfirmed commit: ErrConflict with Own.
+//   - Version 4 still has the loaded commit's ID: resend if the document is at version 4, and ErrConflict if it is at 5
+//     to 11.
+//   - Otherwise the execution may have been recreated, or the ID overwritten, so the outcome is unknown.
 //
-// On a replica set, the driver retries a write and reports only its last try. So a command that the server has shed counts as a lost reply.
-// After any other rejection of a whole command, the outcome is unknown if the read is rejected too (unless access is denied), if the
-// execution is eight versions ahead, or if a loaded execution was deleted. Lease operations, acks and the outbox also read before they
-// trust a rejection.
+// On a replica set, the driver retries a write and reports only its last try, so a rejected command may have been
+// applied by the first try. A command that an overloaded server has shed therefore counts as a lost reply. After any
+// other rejection, the outcome is unknown if the read is rejected too (unless access is denied), if the execution is
+// eight versions ahead, or if a loaded execution was deleted. Lease operations, acks and the outbox also read before
+// they trust a rejection.
 func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, writeErr error) writeClassification {
 	switch {
 	case writeErr == nil:
 	case mongox.IsCommandError(writeErr):
 		s.rememberIfDriverMayHaveRetried(ctx, h, a)
-	// An error of the update itself proves that it was not applied: the server answers the driver's retry of an applied
-	// statement with its first result.
+	// An error of the update statement, unlike one of the whole command, proves that the update was not applied. If the
+	// driver's first try had been applied, the server would have answered the retry with that try's result.
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
 	doc, err := s.readCommitDiagnosticFields(ctx, a)
 	switch {
-	// Denied access does not make the outcome unknown, because the server has then normally rejected the first try too.
+	// If the server rejects the read, a commit that may have been applied stays unknown. Denied access is the exception: a user
+	// who lacks a privilege should get that error, and the driver's first try has then normally been denied too.
 	case mongox.IsRejection(err) && !mongox.IsAccessDenied(err) && h.commitsWithUnknownOutcome() != nil:
 		return newFailedWriteClassification(rejectedReadError{err})
 	case err != nil && writeErr != nil && !isOutcomeUnknown(err) && !mongox.IsNotSent(err):
@@ -297,9 +304,9 @@ func (s *Store) rememberIfDriverMayHaveRetried(ctx context.Context, h *Header, a
 	}
 }
 
-// classifyMissingDocument classifies a write whose document does not exist. A first commit must be resent as
-// an insert, unless the server is known to have processed it. Any other commit fails, because its execution was
-// deleted.
+// classifyMissingDocument classifies a write whose document does not exist. A first commit is resent as an insert,
+// unless the server has already processed that insert: the execution may have been created and deleted since, and a
+// resend would bring it back. Any other commit fails, because its execution was deleted.
 func (a *commitAttempt) classifyMissingDocument(h *Header) writeClassification {
 	switch {
 	case a.OldVersion == 0 && !a.insertWasProcessed:

@@ -25,100 +25,69 @@ const (
 	defaultOutcomeTimeout       = 2 * time.Second
 )
 
-// Config configures a Store. The zero value is valid: every field has a default. New rejects an invalid field
-// with a *ValidationError that names it. There are no functional options, because a plain struct can be filled step by step, and compared
-// in a test.
+// Config configures a Store. The zero value is valid: every field has a default. New rejects an invalid field with a
+// *ValidationError that names it.
 //
-// Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax,
-// SeqBlock (whether it is above 1), WriteConcern and RelayKinds. For example, if a process omits KindTimer
-// from RelayKinds, the timers that it arms do not fire until Store.Adopt repairs their documents. Setup and
-// Relay.Run log a warning if any of these settings except Prefix differ.
+// Processes that share a database must agree on Prefix, Codec, FinishedStatuses, ProcessedMax, TraceMax, SeqBlock
+// (whether it is above 1), WriteConcern and RelayKinds. Setup and Relay.Run log a warning if any of these settings
+// except Prefix differ. See docs/operations.md#rolling-deployments.
 type Config struct {
 	// Database is the name of the database. Defaults to "harel".
 	Database string
 	// Prefix is prepended to the collection names, such as executions and counters. Defaults to none; version
 	// 0.9.0 of the Python library harel uses "harel_".
 	Prefix string
-	// Codec encodes and decodes snapshots and events. Nil means JSON, stored as text; the output of any other
-	// codec is stored as BSON binary. Encoding should be deterministic, so that the store recognises a
-	// repeated commit; see Commit.
+	// Codec encodes and decodes snapshots and events. Nil means JSON, stored as text; the output of any other codec is
+	// stored as BSON binary.
 	Codec Codec
-	// StrictJSON makes Commit return ErrInvalid for two kinds of JSON that some readers cannot load:
-	//   - a snapshot that encoding/json cannot decode back into its Go type
-	//   - a snapshot or event with an unpaired UTF-16 surrogate
-	//
-	// By default Commit stores such JSON and logs a rate-limited warning. With a custom Codec, only
-	// json.RawMessage events are checked.
+	// StrictJSON makes Commit return ErrInvalid for JSON that some readers cannot load, such as a snapshot that does not
+	// decode back into its Go type. By default Commit stores such JSON and logs a warning. See
+	// docs/snapshots.md#json-that-cannot-be-read-back.
 	StrictJSON bool
 	// Clock is the store's time source. Nil means time.Now. While its time is outside the years 1 to 9999,
 	// calls that would store the time return ErrInvalid, and relays do not run.
 	Clock Clock
 	// Logger receives problems that are not returned as errors. Nil disables logging.
 	Logger *slog.Logger
-	// Carry returns metadata, such as trace headers, to store with the events, spawns and timers of a commit.
-	// Their handlers read it back with the Carried method of OutboxEntry, SpawnEntry or Timer. Carry is
-	// called concurrently, with the commit's ctx. A nil Carry or an empty map stores nothing. The limit is 32
-	// keys and 4,096 bytes of keys and values; beyond it the longest pairs are dropped and logged. Metadata
-	// never makes a commit fail.
+	// Carry returns metadata, such as trace headers, to store with the events, spawns and timers of a commit. Handlers
+	// read it with the entry's Carried method. Carry is called concurrently, with the commit's ctx. A nil Carry or an
+	// empty map stores nothing. Beyond 32 keys or 4,096 bytes of keys and values, the longest pairs are dropped and
+	// logged; metadata never makes a commit fail. Module otelmongostore uses Carry for OpenTelemetry.
 	Carry func(ctx context.Context) map[string]string
-	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or
-	// Store.Adopt finds. It must not block. It may be nil.
-	//
-	// If a full document has no space for a dead letter, a relay skips the entry, and retries it once later entries have been delivered and
-	// have freed space. If there are no later entries, the relay reports each attempt to OnDamaged.
+	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or Store.Adopt
+	// finds. It must not block. It may be nil. See docs/store-reference.md#damaged-documents.
 	OnDamaged func(*DamagedError)
-	// FinishedStatuses are the statuses that mark an execution as finished and set finished_at. Nil means
-	// DONE, CANCELLED and FAILED; an empty non-nil slice means none. Executions that already have an added
-	// status finish at their next commit, or by Store.Adopt.
+	// FinishedStatuses are the statuses that mark an execution as finished, so that Purge may delete it. Nil means DONE,
+	// CANCELLED and FAILED; an empty non-nil slice means none. To change the list, see
+	// docs/operations.md#changing-the-finished-statuses.
 	FinishedStatuses []string
-	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. 0 means 1000; a
-	// negative value keeps all, which slows every commit until the document exceeds 16 MiB.
-	//
-	// An ID of 32 characters takes about 43 bytes of the document.
-	//
-	// If you lower ProcessedMax or TraceMax, do so by a few thousand at a time. The next commit removes the excess event IDs or trace steps,
-	// in a time that grows with the square of their number. A document that the Python library harel wrote last is trimmed quickly at any
-	// length.
+	// ProcessedMax is how many recent event IDs an execution keeps for deduplication. A duplicate of an older event is
+	// handled again. 0 means 1000; a negative value keeps all, which slows every commit until the document exceeds 16 MiB.
+	// Before you lower ProcessedMax or TraceMax, see docs/operations.md#rolling-deployments.
 	ProcessedMax int
 	// TraceMax is how many recent trace steps an execution keeps. 0 means 200; a negative value keeps all.
 	TraceMax int
-	// SeqBlock is how many sequence numbers for events and spawns the store reserves at once, from 0 to
-	// 1,000,000. Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers
-	// are assigned in increasing order across all executions, not only within each.
-	//
-	// On a sharded cluster, a SeqBlock above 1 counts ranges of numbers instead of single numbers. Each execution takes
-	// a range that lasts for 512 commits, and every process continues within that range. Commits then rarely need the
-	// database's primary shard, and numbers have large gaps.
-	//
-	// Stop all processes before you raise SeqBlock above 1. A process that reserves numbers in advance cannot know which numbers the processes
-	// with the old setting issue meanwhile.
+	// SeqBlock is how many sequence numbers for events and spawns the store reserves at once, from 0 to 1,000,000.
+	// Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers increase across all
+	// executions, not only within each. Stop all processes before you raise SeqBlock above 1. On a sharded cluster, set it
+	// to 1000; see docs/scaling.md#set-seqblock.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.
 	WarnBytes int
-	// WriteConcern applies to every write. Nil means majority with journaling. On a standalone, majority is
-	// sent as w: 1, because MongoDB 8 otherwise does not wait for the journal. New rejects a concern that is
-	// unacknowledged or empty, or whose W is neither a string nor an int from 1 to 50. With less than
-	// majority, a failover can lose acknowledged commits, and reads use read concern local.
+	// WriteConcern applies to every write. Nil means majority with journaling. With less than majority, a failover can
+	// lose acknowledged commits. New rejects an unacknowledged concern. See docs/operations.md#write-concern.
 	WriteConcern *writeconcern.WriteConcern
-	// RelayKinds selects the kinds of entries (events, spawns, timers) that make an execution due for Claim
-	// and relays. 0 means all three.
+	// RelayKinds selects the kinds of entries (events, spawns, timers) that relays and Claim deliver. 0 means all three.
+	// NewRelay requires a handler for each selected kind.
 	RelayKinds Kind
 	// ClaimByDefinition enables RelayConfig.Definitions and ClaimOptions.DefinitionID. Setup then adds an
 	// index, so that one definition's backlog does not slow the claims of another. It may differ between
 	// processes.
 	ClaimByDefinition bool
-	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A
-	// shorter client Timeout takes precedence. 0 means 10 s. It must not be negative.
-	//
-	// A command that the library retries gets OpTimeout even if ctx has a later deadline, because its connection may be dead. It is
-	// then retried until that deadline, with 2, 1, 4, 1, 2, 1, 8... times OpTimeout, so that a slow command can finish too.
-	//
-	// The library retries the commands of Load, Commit, Update and Delete, of flow's Start, Signal, Ask and Result, and of the loops in Run.
-	// In a transaction of package outbox or flow, it retries the whole transaction. Other commands, such as those of List, get all the time
-	// until the deadline. In a handler or step without a session, the deadline of Load, Commit and Delete defaults to four times OpTimeout.
-	//
-	// Under overload, a call that cannot be sent within its timeout fails without an effect.
+	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A command that the
+	// library retries, such as one of Load or Commit, gets OpTimeout even if ctx has a later deadline, and is retried
+	// until that deadline. 0 means 10 s. It must not be negative. See docs/reference.md#timeouts-of-commands.
 	OpTimeout time.Duration
 	// OutcomeTimeout is how long Commit tries to learn whether a write with a lost reply was applied, even
 	// after ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its

@@ -38,8 +38,9 @@ func newSequenceCounters(s *Store) *sequenceCounters {
 	return c
 }
 
-// Increment reserves n sequence numbers and returns the last. A counter that was lost or restored from a
-// backup first jumps past all numbers in use, because receivers would drop a reused number as a duplicate.
+// Increment reserves n sequence numbers that are greater than above, and returns the last. If the counter is missing or
+// is below above, as after a restore from a backup, it first jumps past all numbers in use. Otherwise a new event would
+// reuse a number, and its receiver would drop it as a duplicate.
 func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -147,8 +148,9 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 }
 
 // safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the Unix time
-// in microseconds, or minValue if that is larger. A counter never exceeds that time, because it grows by less than one
-// per microsecond, or else TakeBlock limits it. The system clock is used, because Config.Clock may be frozen.
+// in microseconds, or minValue if that is larger. No counter has passed that time: commits take less than one number
+// per microsecond, and TakeBlock caps the blocks that it takes. The system clock is used, because Config.Clock may be
+// frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
 // mayHaveUsedSequenceNumbers reports whether any execution may have been given a sequence number of this
@@ -180,8 +182,8 @@ func newRangeAllocators(s *Store) (all rangeAllocators) {
 	return all
 }
 
-// usesRanges reports whether executions own ranges of sequence numbers. Ranges reduce the load on the shard that holds
-// the counters.
+// usesRanges reports whether each execution reserves a range of sequence numbers for its later commits. It does so on a
+// sharded cluster if Config.SeqBlock is above 1, so that few commits need the shard that holds the counters.
 func (s *Store) usesRanges(ctx context.Context) (bool, error) {
 	if s.cfg.SeqBlock <= 1 {
 		return false, nil
@@ -253,20 +255,17 @@ func (c *sequenceCounters) raiseCounter(ctx context.Context, kind document.Kind,
 	return sequence.Block{First: above + 1, Last: last, Floor: floor}, cmp.Or(lastErr, aboveErr, floorErr)
 }
 
-// AfterRestore prepares a database that was restored from a backup. Without it, new events and spawns get the entry IDs
-// of those committed since the backup, and receivers that deduplicate drop them. It raises both sequence counters to
-// the Unix time in microseconds, which is above every number issued. On a sharded cluster it invalidates the ranges of
-// numbers that executions own (see Config.SeqBlock). It also creates a missing counter and repairs a damaged one.
+// AfterRestore prepares a database that was restored from a backup, by raising its sequence counters above every number
+// issued. Without it, new events and spawns get the entry IDs of those committed since the backup, and receivers that
+// deduplicate drop them.
 //
-// Stop all processes before the restore, and call AfterRestore before any of them starts again: a Store that has
-// already committed can go on using a restored range. Calling it again, or on a database that was not restored, only
-// leaves a gap in the numbers. It uses the system clock, not Config.Clock.
-//
-// Call it on your own Store, and on the Engine.Store of each workflow queue. Package outbox needs no such call. Without AfterRestore, a
-// store notices a restore only if a counter is missing or is below a stored sequence number. AfterRestore pauses no workflow run; for
-// that, see docs/runbook.md#restoring-a-backup.
+// Stop all processes before the restore, and call AfterRestore before any of them starts again. Call it on your own
+// Store, and on the Engine.Store of each workflow queue. Package outbox needs no such call. Calling it again, or on a
+// database that was not restored, only leaves a gap in the numbers. It pauses no workflow run.
 //
 // Returns ErrInvalid if ctx has an open transaction. After any other error, call it again.
+//
+// See docs/runbook.md#restoring-a-backup for the whole procedure, and docs/store-reference.md#counters-after-a-restore.
 func (s *Store) AfterRestore(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {

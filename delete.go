@@ -17,19 +17,15 @@ import (
 )
 
 // Delete removes an execution, with its pending entries, dead letters and trace, if it is still at the given version.
-// Events that other executions have emitted to it are kept. Version 0 deletes an execution that was never committed
-// and has only trace steps from AppendTrace. Delete also removes any counter of trace steps that the Python
-// library harel created for the execution. Delete joins an open transaction in ctx.
+// Events that other executions have emitted to it are kept. Version 0 deletes an execution that was never committed and
+// has only steps from AppendTrace. Delete joins an open transaction in ctx.
 //
-// Removing harel's counter needs the remove privilege on the counters collection. Without the privilege, Delete leaves the counter and logs
-// a warning, or fails if it is in a transaction. Purge returns an error.
-//
-// Returns ErrConflict if the version differs, with ErrNotFound if the execution does not exist.
+// Returns ErrConflict if the version differs. The error also matches ErrNotFound if the execution does not exist.
 // Returns ErrDamaged if the stored version cannot be read.
 // Returns ErrInvalid if id is invalid or version is negative.
-// Returns ErrUnknownOutcome if the reply was lost and the outcome could not be determined in time. After a
-// lost reply, Delete reads the document again. If the execution was recreated before that read, Delete may
-// mistake the new execution for the old one.
+// Returns ErrUnknownOutcome if the reply was lost and the outcome could not be determined in time.
+//
+// Before you reuse the ID of a deleted execution, see docs/store-reference.md#deleting.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err := validateRequiredText("id", id); err != nil {
 		return err
@@ -168,10 +164,8 @@ type PurgeOptions struct {
 	// Batch is the maximum number of executions read or deleted per round trip; batches are smaller if a
 	// command would be too large. 0 means 500. It must not be negative.
 	Batch int
-	// KeepWhileParentRuns keeps a finished child, however old, because its parent may still read its result.
-	// The child can be purged once its direct parent is deleted. It can also be purged once that parent has
-	// finished and has no entries, timers, dead letters or lease. A parent that the Python library harel
-	// finished counts as running until you call Store.Adopt. The option costs no additional round trip.
+	// KeepWhileParentRuns keeps a finished child, however old, because its parent may still read its result. The child can
+	// be purged once its direct parent is deleted, or has finished and has no entries, timers, dead letters or lease.
 	KeepWhileParentRuns bool
 }
 
@@ -181,22 +175,19 @@ const (
 	deleteStatementOverheadBytes = 2 << 10
 )
 
-// Purge deletes executions that finished before opts.FinishedBefore, with any trace counters that the Python
-// library harel created for them, and returns the number deleted. Their status must be in this store's
-// Config.FinishedStatuses.
+// Purge deletes executions that finished before opts.FinishedBefore, and returns the number deleted. Their status must
+// be in this store's Config.FinishedStatuses. Purge works in batches, is safe while workers run, and may be called
+// again after an error.
 //
-// It keeps executions that are paused or have pending entries, timers, dead letters or a held lease. It also keeps
-// a child whose parent still has a spawn entry or dead letter for it, because a relay would recreate it. Other
-// children are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set. Steps that
-// AppendTrace stored without a later commit are deleted and counted too, if the newest is older than the cutoff. The retention must
-// therefore exceed the time from an execution's first AppendTrace to its first commit.
+// It keeps executions that are paused or have pending entries, timers, dead letters or a held lease. It also keeps a
+// child whose parent still has a spawn entry or dead letter for it, because a relay would recreate the child. Other
+// children are deleted even if their parent is running, unless opts.KeepWhileParentRuns is set.
 //
-// On the store of a flow.Engine, Purge also deletes the checkpoints of the runs that it has deleted. That adds two
-// round trips to a batch, and one for every 100 runs. It keeps stopped schedules, which would otherwise start again.
+// Purge also deletes old steps that AppendTrace stored for an execution that was never committed. See
+// docs/store-reference.md#purging.
 //
-// Purge works in batches of three round trips (four with children), is safe while workers run, and may be called again after an error.
-// Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has
-// an open transaction.
+// Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has an open
+// transaction.
 func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	return s.forEachPurgeableBatch(ctx, opts, func(ctx context.Context, docs []bson.Raw) (int64, error) {
 		afterDelete, err := s.callPurgeHook(ctx, docs)
@@ -208,7 +199,8 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 	})
 }
 
-// callPurgeHook reports a batch to the store's hook, if any, and returns the function to call after the delete.
+// callPurgeHook passes a batch to the hook with which package flow deletes the checkpoints of purged runs, if the store
+// has that hook. It returns the function to call after the batch has been deleted.
 func (s *Store) callPurgeHook(ctx context.Context, docs []bson.Raw) (afterDelete func(context.Context) error, err error) {
 	h := s.purgeHook.Load()
 	if h == nil {
@@ -297,7 +289,8 @@ func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.R
 	if err != nil {
 		return nil, err
 	}
-	spawning := map[string]map[string]bool{} // child IDs that each running parent has yet to spawn, by parent ID; includes dead-lettered spawns
+	// spawning holds, by parent ID, the children that each running parent has yet to spawn, including dead-lettered spawns.
+	spawning := map[string]map[string]bool{}
 	for _, parent := range parents {
 		children := map[string]bool{}
 		for _, child := range document.ChildIDs(parent) {
@@ -305,8 +298,8 @@ func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.R
 		}
 		spawning[rawbson.String(parent.Lookup("_id"))] = children
 	}
-	// Keep the children that a running parent still needs. The query above omits purgeable parents just as it
-	// omits deleted ones, so the order in which parents and children are purged does not matter.
+	// Keep the children that a running parent still needs. A parent that is finished and has no work left does not count as
+	// running, whether or not it has been deleted yet. So the order in which parents and children are purged does not matter.
 	return slices.DeleteFunc(docs, func(doc bson.Raw) bool {
 		children, running := spawning[rawbson.String(doc.Lookup("parent_id"))]
 		return running && (keepWhileParentRuns || children[rawbson.String(doc.Lookup("_id"))])

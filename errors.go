@@ -21,8 +21,9 @@ var (
 	// ErrExists is returned when a first commit finds that the execution already exists. The error is a
 	// *ConflictError and also matches ErrConflict.
 	ErrExists = errors.New("mongostore: exists")
-	// ErrUnknownOutcome is returned when the store could not determine whether a write was applied.
-	// Call Commit again with the same value and changes: the commit is applied at most once.
+	// ErrUnknownOutcome is returned when the store could not determine whether a write was applied. Call Commit again with
+	// the same value and changes, or Update with the same EventID: the change is applied at most once. For other calls,
+	// see docs/reference.md#unknown-outcomes.
 	ErrUnknownOutcome = errors.New("mongostore: unknown outcome")
 	// ErrTooLarge is returned when a document would exceed the server's limit of 16 MiB. Nothing was written.
 	ErrTooLarge = errors.New("mongostore: too large")
@@ -44,8 +45,9 @@ type ConflictError struct {
 	Expected int64
 	// Actual is the stored version, or 0 if the execution does not exist.
 	Actual int64
-	// Own is true if the caller conflicts with itself. An earlier Commit of this value, with different
-	// contents, was applied although it returned ErrUnknownOutcome. Reload to see the stored state.
+	// Own is true if the caller conflicts with itself. An earlier Commit of this value, with different contents, was
+	// applied although it returned ErrUnknownOutcome. Reload to see the stored state, and do not repeat the earlier
+	// change.
 	Own bool
 }
 

@@ -13,17 +13,19 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// Header holds the fields of an execution that the store manages. Embed it by value in your own struct, and a
-// pointer to that struct is an Execution:
+// Header holds the fields of an execution that the store manages. Embed it by value in your own struct, and a pointer
+// to that struct is an Execution:
 //
 //	type Order struct {
 //		mongostore.Header
 //		Total int `json:"total"`
 //	}
 //
-// The Header's fields are flattened into the struct's JSON. You can commit a copy of a loaded value. You can
-// also commit a value that did not come from Load, such as one from your own cache, but that may take one
-// more round trip. A value is not safe for concurrent use.
+// The Header's fields are flattened into the struct's JSON. So do not decode a client's request into a type that embeds
+// Header: the client could set the status and the version.
+//
+// You can commit a copy of a loaded value. You can also commit a value that did not come from Load, such as one from
+// your own cache, but that may take one more round trip. A value is not safe for concurrent use.
 type Header struct {
 	// ID identifies the execution. It must be non-empty UTF-8 without NUL.
 	ID string `json:"id" bson:"id"`
@@ -169,26 +171,17 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 //		return map[string]string{"assignee": c.Assignee}
 //	}
 //
-// ListOptions.Labels filters executions by label, and Summary.Labels returns the labels of a row. A type only
-// needs to have the method, possibly through embedding. A method with another signature is ignored.
+// ListOptions.Labels filters executions by label, and Summary.Labels returns the labels of a row.
 //
-// Each Commit calls the method once, on the caller's goroutine, and writes the labels with the snapshot if
-// they have changed. The store does not retain the map. Labels must depend only on the value: a label derived
-// from the current time goes stale after the commit.
+// Each Commit calls the method, and replaces the stored labels with the result. Labels must depend only on the value: a
+// label derived from the current time goes stale after the commit. An execution that was stored before its type had the
+// method gets its labels on its next commit.
 //
-// The map replaces the stored labels. An exception lets an older release of your program keep the labels that
-// a newer release added. A stored label that is missing from the map is kept if all of these hold:
-//   - The map is not empty (an empty or nil map removes all labels), and Changes.ReplaceSnapshot is not set.
-//   - The label matches a stored JSON field that this Go type lacks, by name (ignoring case and punctuation)
-//     or by value. For example, "region":"eu" matches the labels region=europe and zone=eu.
-//   - This type did not produce the label. To check, Commit also calls the method on the stored snapshot.
+// An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL. Otherwise
+// Commit returns ErrInvalid.
 //
-// An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL.
-// Otherwise Commit returns ErrInvalid.
-//
-// An execution stored before its type had the method gets its labels on its next commit. A commit by a type
-// without the method, by an earlier release or by the Python library harel leaves the labels unchanged, even
-// if stale.
+// See docs/reference.md#labels, and docs/snapshots.md#labels for the labels that a commit keeps during a rolling
+// deploy.
 type Labeled interface {
 	Execution
 	// ExecutionLabels returns the execution's labels by key.
@@ -221,9 +214,10 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 	return nil
 }
 
-// keepSearchLabelsOfNewerRelease stops an older release of a program from erasing the search labels (see
-// Labeled) that a newer release added. The commit keeps a stored label if it has the same name or value as a
-// stored JSON field that the execution's Go type lacks.
+// keepSearchLabelsOfNewerRelease stops an older release of a program from erasing the labels (see Labeled) that a newer
+// release added. The commit keeps a stored label if it has the same name or value as a stored JSON field that the
+// execution's Go type lacks. A label that this type computes for the stored snapshot is not kept, because the caller's
+// change has then removed it.
 func keepSearchLabelsOfNewerRelease(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {

@@ -54,23 +54,25 @@ func init() {
 
 const queueSeqBlock = 1000
 
-// queueClaimInterval gathers the runs that start under load into one claim. They then share the commands of all
-// their steps.
+// queueClaimInterval is the minimum time between the claims of a queue's relay. Under load, the runs that start within
+// this time are claimed together. They then reach their steps at about the same time, so that their writes can share
+// commands.
 const queueClaimInterval = 10 * time.Millisecond
 
 // Queue returns the store for the runs of a queue. Its snapshots are JSON with any Codec, because package flow
 // encodes each payload itself. Operators can therefore read, cancel and resume a run without the Codec.
 func (f flowSupport) Queue(name string) (*Store, error) {
 	return f.derive(runformat.QueuePrefix(name), "checkpoints", func(queue *Store) {
-		queue.documentRules.CountsEveryAttempt = true // only a step that no engine has begun may be cancelled
+		queue.documentRules.CountsEveryAttempt = true // Cancel relies on the count to know that no engine has begun a step
 		queue.minClaimInterval, queue.finishesAwaitBursts, queue.handlersEndWithAck = queueClaimInterval, true, true
 		queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 		queue.origin = queueOrigin{f.Store, name}
 	})
 }
 
-// Limits returns the store for the limits of this queue. In the queue's own store, earlier releases would take them for
-// runs, and busy workers would delay their timers.
+// Limits returns the store for the concurrency and rate limits of this queue. The limits are kept apart from the runs,
+// because earlier releases would mistake them for runs, and their timers would have to wait for workers that are busy
+// with runs.
 func (f flowSupport) Limits() (*Store, error) {
 	return f.derive(runformat.LimitsPrefix, "executions", func(limits *Store) { limits.holdsLimits = true })
 }
@@ -107,8 +109,9 @@ func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store
 	return store, nil
 }
 
-// microsecondClock rounds a clock up as package flow rounds its deadlines, to a time that a float64 holds exactly. Otherwise a store
-// could find a timer due while its handler finds it early and sets it again, forever if the clock stands still.
+// microsecondClock rounds a clock up to a whole microsecond, as package flow rounds its deadlines. Without it, the
+// store could consider a timer due while the timer's handler considers it early and arms it again. On a test clock that
+// stands still, that would repeat forever.
 type microsecondClock struct{ base Clock }
 
 func (c microsecondClock) Now() time.Time {
@@ -185,7 +188,8 @@ func (flowSupport) WrapSetupError(coll *mongox.DurableCollection, err error) err
 	return wrapSetupErr(coll.Collection, err)
 }
 
-// CheckRun compares a loaded run with its document, without transferring the snapshot. It joins a session in ctx.
+// CheckRun reports whether a loaded run has since been changed or paused, and which token holds its lease. It does not
+// transfer the snapshot, and joins a session in ctx.
 func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, error) {
 	h := run.(Execution).ExecutionHeader()
 	doc, err := f.readExecutionFields(ctx, "check", h.ID, document.ChangeFields(h.Version))
@@ -199,7 +203,8 @@ func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, erro
 	return hook.RunState{HasChanged: !h.cachedDocumentState().Describes(doc), IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token}, nil
 }
 
-// DeleteIfUnchanged deletes a loaded run. Unlike Delete, it spares a run that has been recreated and has reached the same version.
+// DeleteIfUnchanged deletes a loaded run, unless the run has changed since. Delete compares only versions, so it would
+// also delete another run that was created under the same ID and has reached the same version.
 func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error) {
 	h := run.(Execution).ExecutionHeader()
 	doc, err := f.readExecutionFields(ctx, "delete", h.ID, document.ChangeFields(h.Version))
@@ -210,8 +215,10 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted 
 	return isDeleted, wrapDriverError("delete", h.ID, err)
 }
 
-// LoadHandedOver fills run from the commit that took the lease which the handler with this ctx holds. ok is false if a claim
-// took the lease. The run is as current as a read that began at the returned times.
+// LoadHandedOver fills run without a read, if the commit that emitted the handler's event also took the lease (a
+// handover). ctx is the handler's context. The returned times say when that commit was sent: run is as current as a
+// read that began then. ok is false if the caller must load the run instead, for example because a claim took the
+// lease.
 func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool) {
 	sc := f.leaseScopeFor(ctx, id)
 	if sc == nil || sc.lease.handover == nil || sc.lease.numEntries() > 1 { // an earlier handler may have committed
@@ -221,10 +228,12 @@ func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run any) (by
 	return offer.sentAt, offer.sentAtSystemTime, offer.execution.decodeInto(run.(Execution))
 }
 
-// WasBuried reports whether an OutboxEntry has been a dead letter. Its Attempt then omits the attempts before that.
+// WasBuried reports whether event, an OutboxEntry, was a dead letter and has been requeued. Its Attempt then does not
+// count the attempts from before it was dead-lettered.
 func (flowSupport) WasBuried(event any) bool { return event.(OutboxEntry).wasBuried }
 
-// CommitUnderLease commits the snapshot of a run and acks nothing. Returns ErrLeaseLost unless token holds the lease.
+// CommitUnderLease commits the snapshot of a run and acks nothing. If restartsAttemptCount is set, the commit counts as
+// progress, so that earlier crashes stop counting against the run. Returns ErrLeaseLost unless token holds the lease.
 func (f flowSupport) CommitUnderLease(ctx context.Context, run any, token string, restartsAttemptCount bool) error {
 	c, err := f.encodeCommit(ctx, run.(Execution), &Changes{})
 	if err != nil {
@@ -255,7 +264,8 @@ func (f flowSupport) CheckPause(ctx context.Context, id string) (isPaused, isLea
 	return isPaused, isLeased, err
 }
 
-// CommitWhilePaused revokes an expired lease, and commits a run with *Changes. Returns ErrConflict if the run is leased or not paused.
+// CommitWhilePaused commits a paused run with changes, which is a *Changes. It first revokes an expired lease, so that
+// a stalled engine cannot write under that lease afterwards. Returns ErrConflict if the run is leased or not paused.
 func (f flowSupport) CommitWhilePaused(ctx context.Context, run, changes any) error {
 	c, err := f.encodeCommit(ctx, run.(Execution), changes.(*Changes))
 	if err != nil {
@@ -277,8 +287,8 @@ func (f flowSupport) Find(ctx context.Context, q document.Query) ([]bson.Raw, er
 	return f.findExecutionDocs(ctx, q)
 }
 
-// FindAsLoad returns the results of a query by ID, with the read concern of Load. A former primary may answer such a
-// read during a failover, unless mustBeCurrent is set.
+// FindAsLoad returns the results of a query by ID, with the read concern of Load. During a failover, a former primary
+// may answer such a read with outdated documents, unless mustBeCurrent is set.
 func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error) {
 	ctx, cancel := f.withOpTimeout(ctx)
 	defer cancel()
@@ -292,8 +302,10 @@ func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCur
 	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
-// LatestReader returns the executions collection, for reads that must not be older than an earlier Load or Commit. A driver never returns
-// to a former primary, but a new primary's majority snapshot can lag, so the read concern is local. Behind a router it is that of Load.
+// LatestReader returns the executions collection, for reads that must not be older than an earlier Load or Commit. Its
+// read concern is local, because just after an election a majority read on the new primary can miss an acknowledged
+// commit. A local read is safe from former primaries, to which the driver never returns. Behind a router, the read
+// concern is that of Load.
 func (f flowSupport) LatestReader(ctx context.Context) (*mongo.Collection, error) {
 	reader, err := f.readerByID(ctx)
 	if reader == f.executions.Collection {
@@ -302,7 +314,9 @@ func (f flowSupport) LatestReader(ctx context.Context) (*mongo.Collection, error
 	return reader, err
 }
 
-// Nudge makes a timer of the execution due, if it exists and meets the conditions, and wakes a relay. It leaves the version unchanged.
+// Nudge arms the timer "nudge" of execution id to fire at once, and wakes a relay. It does nothing unless the execution
+// exists and matches conditions. It leaves the version unchanged, so that it causes no conflict for a concurrent
+// commit.
 func (f flowSupport) Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error) {
 	now, err := f.validatedNowSeconds()
 	if err != nil {

@@ -210,19 +210,12 @@ type StuckPage struct {
 }
 
 // Stuck returns one page of the executions that are blocked by a failing or long-running handler (see
-// Stuck.RunningSince), longest stuck first. The cost of a page depends only on its size.
-//
-// An execution that stays stuck appears on exactly one page, unless its long-running first attempt fails
-// during the listing. That failure moves the execution to the end of the list.
-//
-// A crash is listed only after another process has claimed the execution. A failure recorded by an earlier
-// version of mongostore is listed only after a relay of this version has retried the entry.
-//
-// Stuck can name the wrong entry of a busy execution. A relay leaves an execution after one second by Config.Clock. When it returns, it
-// delivers the leftover entries, and any timer that was armed meanwhile for an earlier time, before newer entries. If the handler of one
-// of those entries hangs, Stuck may name a newer entry.
+// Stuck.RunningSince), longest stuck first. The cost of a page depends only on its size. A crash is listed only after
+// another process has claimed the execution.
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
+//
+// See docs/store-reference.md#stuck-executions.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
 	return s.readStuckPage(ctx, opts, nil)
 }

@@ -54,8 +54,8 @@ type Summary struct {
 	UpdatedAt, FinishedAt time.Time
 	// PausedAt is when Store.Pause paused the execution, or zero if it is not paused.
 	PausedAt time.Time
-	// PausedAfterRestore means that the pause comes from the command "mongostore after-restore -pause". Store.Pause turns such a pause
-	// into an ordinary one, and reports true.
+	// PausedAfterRestore is true if the command "mongostore after-restore -pause" paused the execution. Calling
+	// Store.Pause on such an execution makes the pause an ordinary one, and returns true.
 	PausedAfterRestore bool
 	// Err is a *DamagedError if the document is unreadable, and only ID is set then. Otherwise it is nil.
 	Err error
@@ -68,15 +68,12 @@ const (
 	maxQueryLimit   = 1 << 30 // the server takes 32-bit limits
 )
 
-// List returns one page of executions. An execution that exists during the whole listing appears exactly
-// once, regardless of concurrent inserts and deletes. The cost of a page depends on its size, not on its position. With several filters,
-// the cost also depends on the most selective one. A damaged document is returned as a row with Err set.
+// List returns one page of executions, in ID order. An execution that exists during the whole listing appears exactly
+// once, regardless of concurrent inserts and deletes. A damaged document is returned as a row with Err set.
 //
-// The Python library harel does not maintain the fields that most filters use. If harel was the last to write
-// a document, run Adopt before filtering by anything but DefinitionID and IDPrefix. The rows themselves need
-// no Adopt: List takes their values from the serialized execution that is stored in the document.
-//
-// An execution that only harel has ever written is listed correctly, because List then reads the state that harel stored.
+// The cost of a page depends on its size, not on its position. With several filters, the cost also depends on the most
+// selective one. If the Python library harel writes to the store, most filters need Adopt; see
+// docs/harel.md#sharing-a-database.
 //
 // Returns ErrInvalid if opts is invalid, or the cursor is malformed or belongs to another filter.
 func (s *Store) List(ctx context.Context, opts ListOptions) (*Page, error) {
@@ -178,7 +175,8 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 		Labels: opts.Labels, RootsOnly: opts.RootsOnly, Paused: opts.Paused, UpdatedBefore: opts.UpdatedBefore, FinishedBefore: opts.FinishedBefore,
 	}
 	var items []Summary
-	for missing := want; ; missing = max(want-len(items), defaultPageSize) { // after the first query, read at least a default page, to avoid many small queries
+	// After the first query, read at least a default page, to avoid many small queries.
+	for missing := want; ; missing = max(want-len(items), defaultPageSize) {
 		docs, err := s.findExecutionDocs(ctx, listing.Query(afterID, missing))
 		if err != nil {
 			return nil, err

@@ -20,22 +20,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists,
-// Load first resets all of exe, including unexported fields but not locks. The Header is filled from the
-// document's top-level fields. exe remembers the loaded JSON, so that the next Commit can preserve JSON
-// fields that its Go type lacks.
+// Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists, Load first
+// resets all of exe, including unexported fields but not locks. exe remembers the loaded JSON, so that the next Commit
+// can keep JSON fields that its Go type lacks.
 //
-// Concurrent calls outside a session may share a command. A call never joins a command that was already sent,
-// so it sees every commit that was acknowledged before it began. On a sharded cluster the read is linearizable,
-// so it also waits for a transaction that other shards have already committed.
-//
-// During a failover Load may return an outdated version; committing that value fails with a conflict. With
-// the default WriteConcern, Load never returns a version that is later rolled back. A standalone server may
-// show a commit a few milliseconds before journaling it, and a crash in that window loses the commit.
-//
-// Load does not transfer pending entries, so its cost does not depend on their number.
-//
-// Load fills a pointer instead of taking a type parameter, because that is the MongoDB driver's own style.
+// Load sees every commit that was acknowledged before it began, except during a failover. It may then return an
+// outdated version, and committing that value fails with a conflict. See docs/store-reference.md#loads.
 //
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.

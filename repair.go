@@ -11,21 +11,16 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// maxRepairRounds allows for interference by other writers. Without them, a repair takes at most four rounds of updates.
+// maxRepairRounds limits how often Repair reads the document and applies fixes. A repair needs at most four rounds. The
+// rest are for fixes that do not apply because another writer has changed the document.
 const maxRepairRounds = 12
 
-// Repair repairs a damaged document, so that Load and Commit work again, and returns the names of the top-level
-// fields that it repaired, sorted. For a healthy document it takes one round trip, writes nothing and returns none.
-// It is safe while other processes write, and may be repeated after any error.
+// Repair fixes a damaged document, so that Load and Commit work again, and returns the sorted names of the top-level
+// fields that it changed. For a healthy document it writes nothing and returns none. It is safe while other processes
+// write, and may be repeated after any error.
 //
-//   - A malformed event, spawn or timer, and an outbox, spawns or timers field of the wrong type, become dead
-//     letters that keep the original value.
-//   - A damaged version becomes the highest one that the snapshot and the commit IDs record.
-//   - Copied and derived fields, such as status and due_at, are recomputed if they are damaged or out of date.
-//   - Any other field loses its damaged parts. If processed event IDs are lost, the execution no longer recognizes
-//     repeats of those events. A damaged lease is removed, but a pause is kept.
-//
-// The snapshot is never changed. Repair does not check that it fits a Go type, or that a binary one can be decoded.
+// Malformed entries become dead letters, and the snapshot is never changed. If damaged IDs of processed events are
+// removed, the execution no longer recognizes repeats of those events. See docs/store-reference.md#damaged-documents.
 //
 // Returns ErrDamaged, along with the fields that it has repaired, if the snapshot is unreadable. You can then Delete
 // the execution, or replace its snapshot with a Commit, at the version that Inspect reports.
@@ -64,7 +59,7 @@ func (s *Store) Repair(ctx context.Context, id string) (fields []string, err err
 // findFixes returns the next fixes that doc needs. Derived fields come last, because they depend on the others.
 func (s *Store) findFixes(id string, doc bson.Raw, now float64) []document.Fix {
 	fixes := s.documentRules.BookkeepingFixes(doc, now)
-	_, malformed := s.newLease(id, doc, document.Lease{}, document.ReadAllEntries(doc)) // applies the checks of a claim
+	_, malformed := s.newLease(id, doc, document.Lease{}, document.ReadAllEntries(doc)) // finds the entries that a claim would reject
 	for _, m := range malformed {
 		fixes = append(fixes, document.MalformedEntryFix(doc, m, texts.ErrorText(newDamagedError(id, &m.Damage, nil)), now))
 	}

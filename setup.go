@@ -18,30 +18,19 @@ import (
 	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
-// Setup creates the collections and their indexes, including the bell collection through which processes
-// notify each other. It is idempotent and safe to call from many processes at once. It leaves other indexes
-// alone, accepts an index with the same keys and options under another name, and replaces outdated indexes of
-// earlier releases, building the new one first.
+// Setup creates the store's collections and indexes. Call it at startup: it is idempotent, and safe to call from many
+// processes at once. It logs a warning if the settings that processes must agree on differ from those of the last
+// Setup; see Config.
 //
-// Without Setup the store works, more slowly. But Setup also rejects an unsafe collation: with a
-// case-insensitive one, for example, a call for ID "a" may find or delete execution "A".
+// Without Setup the store works, more slowly, but nothing checks the collation. With a case-insensitive one, a call for
+// ID "a" may find or delete execution "A".
 //
-// Building indexes on an existing collection takes minutes for millions of documents. Config.OpTimeout does
-// not apply to the build. A deadline of ctx or the client's Timeout does, and the server then discards the
-// partial indexes. A replica set builds them on every data-bearing voting member; while one is down, Setup
-// waits until ctx ends.
+// Building indexes takes minutes for millions of documents. Config.OpTimeout does not limit the build. A deadline of
+// ctx or the client's Timeout does, and the server then discards the partial indexes. See docs/operations.md#setup.
 //
-// Setup records the settings that processes must agree on in the counters collection, and logs a warning if
-// they differ from those recorded last; see Config. It also warns if the executions are sharded and Config.SeqBlock is
-// not above 1, provided that the user may read config.collections.
-//
-// Most of the indexes are partial, so an idle, unfinished execution without labels normally appears in only four of them.
-//
-// Returns ErrInvalid if an existing index conflicts with a required one: it has the same name, or the same
-// keys and filter, but differs otherwise. The error names the collection, the index and the difference. Also
-// returns ErrInvalid if a collection has a collation that does not compare IDs bytewise, or a shard key
-// other than _id alone. The shard keys are checked only if the user may read config.collections. Setup does not
-// shard anything; see Shard.
+// Returns ErrInvalid if an existing index conflicts with a required one; the error names the difference.
+// Returns ErrInvalid if a collection has a collation that does not compare IDs bytewise, or a shard key other than _id
+// alone.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -175,18 +164,17 @@ func (s *Store) logSettingsMismatch(stored bson.Raw) {
 
 const backfillBatchSize = 200
 
-// Adopt lets List, DueTimers, relays and Purge find documents that the Python library harel created or wrote
-// last. It fills in the fields that they query, which harel does not maintain, and returns the number of
-// documents changed. Adopt also repairs these fields if they are damaged, and reports each unreadable
-// document to Config.OnDamaged. Labels are not changed, because they cannot be derived from a snapshot.
-// After a change of Config.FinishedStatuses, Adopt clears the finish time or sets it to that of the last commit.
+// Adopt recomputes the fields that List, DueTimers, relays and Purge query, and returns the number of documents
+// changed. It scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
 //
-// Adopt scans the whole collection in batches, is safe while writers run, and may be repeated at any time.
-// Call it periodically while harel writes to the database, and once after it has stopped.
+// The Python library harel does not maintain these fields. Call Adopt periodically while harel writes to the database,
+// and once after it has stopped; see docs/harel.md. Also call it after a change of Config.FinishedStatuses: it then
+// clears an execution's finish time, or sets it to the time of the last commit.
+//
+// Adopt repairs these fields if they are damaged, and reports each unreadable document to Config.OnDamaged. It does not
+// change labels, because they cannot be derived from a snapshot.
+//
 // Returns ErrInvalid if ctx has an open transaction.
-//
-// If release 1 called AppendTrace for an execution that was never committed, the document lacks the timestamp that Purge needs to delete
-// it. Adopt adds that timestamp.
 func (s *Store) Adopt(ctx context.Context) (int64, error) {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -294,34 +282,19 @@ func (o ShardOptions) validate() error {
 	return nil
 }
 
-// Shard does what Setup does, and shards the executions collection by _id. The collection may hold data and be
-// in use. Shard is idempotent and safe to call from many processes at once. After an interruption, call it
-// again to continue.
+// Shard does what Setup does, and shards the executions collection by _id. The collection may hold data and be in use.
+// Shard is idempotent and safe to call from many processes at once. After an interruption, call it again to continue.
 //
-// With a hashed key, an empty collection is spread over all shards at once. Existing documents stay on their
-// shard until the cluster's balancer moves them. With SplitAt, Shard itself moves the ranges and waits for them.
-// A repeated call moves nothing, unless the balancer has moved a range or the set of shards has changed. Moving a
-// range back to a shard fails until that shard has deleted its old copy, by default 15 minutes after the range left.
+// With a hashed key, an empty collection is spread over all shards at once, and existing documents stay on their shard
+// until the cluster's balancer moves them. With opts.SplitAt, Shard itself moves the ranges and waits for them.
+// Config.OpTimeout does not limit index builds and migrations; a deadline of ctx or the client's Timeout does.
 //
-// Config.OpTimeout does not apply to index builds and migrations. A deadline of ctx or the client's Timeout
-// does. Shard needs more privileges than Setup; see docs/reference.md#privileges.
+// Shard needs more privileges than Setup; see docs/reference.md#privileges. A sharded store should set Config.SeqBlock.
+// See docs/scaling.md, which also describes the effects of a shard's outage.
 //
-// The server's orphanCleanupDelaySecs sets how long a shard keeps its old copy of a range. If that copy has made a move fail, call Shard
-// again after that time. The balancer moves documents only once the shards differ by several chunks.
-//
-// If the collection is sharded and Config.SeqBlock is not above 1, Setup and Shard log a warning, provided that the user may read
-// config.collections.
-//
-// While a shard is down, a call that was batched with a call for that shard is about 250 ms late, and may return ErrUnknownOutcome instead
-// of ErrExists. The sweeps fail, and Claim and Drain time out instead of reporting that nothing is due. Without the primary shard, Delete
-// succeeds only after its timeout, and relays poll every second.
-//
-// Relays and buses log a warning during such an outage. Each poll takes 100 ms, and occasionally 1 to 8 s in case the shard is only slow. A
-// claim stalls its relay for about Config.OpTimeout if it is in flight when the shard fails, or if it includes a shard without a majority.
-//
-// Returns ErrInvalid, and changes nothing, if opts is invalid, ctx has an open transaction, the server is not a
-// router (mongos), the collection is already sharded by another key than opts asks for, or it has a unique
-// index that does not start with _id. Also returns the errors of Setup.
+// Returns ErrInvalid, and changes nothing, if opts is invalid, ctx has an open transaction, the server is not a router
+// (mongos), the collection is already sharded by another key than opts asks for, or it has a unique index that does not
+// start with _id. Also returns the errors of Setup.
 func (s *Store) Shard(ctx context.Context, opts ShardOptions) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {
@@ -352,7 +325,9 @@ func (s *Store) checkShardKeys(ctx context.Context) error {
 	return shardkey.ByID.Check(ctx, s.executions.Collection, s.counters.Collection)
 }
 
-// warnIfShardedWithoutSeqBlock only advises, so it ignores errors. It is silent in a tool, whose Config is not the application's.
+// warnIfShardedWithoutSeqBlock logs a warning if the executions are sharded and Config.SeqBlock is not above 1. The
+// warning is only advice, so errors are ignored. It is omitted for a tool such as the mongostore command, whose Config
+// says nothing about the application's.
 func (s *Store) warnIfShardedWithoutSeqBlock(ctx context.Context) {
 	if s.cfg.SeqBlock > 1 || hook.KeepsStoredSettings(ctx) || !s.executions.KnownRouting().IsSharded() {
 		return

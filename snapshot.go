@@ -17,50 +17,15 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// Codec encodes and decodes snapshots and events. Marshal receives the value passed to Commit or set in
-// Emit.Event. The Header is also stored outside the snapshot, so a codec may omit it. A Codec must be safe
-// for concurrent use.
+// Codec encodes and decodes snapshots and events. Marshal receives the value passed to Commit or set in Emit.Event. The
+// Header is also stored outside the snapshot, so a codec may omit it. A Codec must be safe for concurrent use.
 //
-// # Limits of the default codec's merge
+// Equal values should encode to equal bytes. Otherwise the store cannot recognize a Commit that you repeat after
+// ErrUnknownOutcome, and returns a *ConflictError with Own set if the first call was applied.
 //
-// With the default JSON codec, a commit merges the new value into the stored snapshot, to keep the unknown fields: those that the Go type
-// does not read. For that purpose, a loaded value keeps the stored JSON in memory. docs/snapshots.md has the ordinary rules. The rarer
-// cases follow.
-//
-// The merge probes the type: it removes or alters a stored value, and decodes the snapshot again.
-//   - If the decoded result is the same, the stored value is kept. For example, "no" stays if the type reads every string but "yes" as
-//     false. A value that decodes to the same result as its new form also stays, such as 1.0 for 1, +00:00 for Z, or null for a zero
-//     value. Changes.ReplaceSnapshot rewrites these values.
-//   - Probing has a budget that is linear in the snapshot's size. A decoder can exhaust the budget if it rejects parts of a large
-//     snapshot, such as a list cut down to one item. The stored parts that were not probed are then dropped, the most deeply nested
-//     first.
-//
-// If the type writes a value in a new form:
-//   - The value is kept or rewritten as a whole. For example, an object that the type now writes as a string stays an object while it has
-//     unknown fields and is unchanged. A commit that changes the value drops the unknown fields. If the new form is randomised, as
-//     ciphertext can be, any commit drops them.
-//   - A renamed field or a rewritten map key loses the unknown parts of its value, because the old form must be removed. Every commit
-//     rewrites randomised keys.
-//   - If a field is stored under both its former and its new name, and the new name takes precedence, the former name counts as unknown
-//     and stays.
-//
-// In objects:
-//   - Unknown fields are kept even inside a struct that omitzero now omits. They are removed if they would change how the new snapshot
-//     loads. That can happen to a value that is written like a nil pointer: as null, or omitted because of IsZero.
-//   - A decoder that collects unknown fields must write them back, or they are removed.
-//   - A decoder may retain its raw input. But a field with randomised ciphertext must not be held only in that input, because the merge
-//     then cannot see that a former name overrides the field.
-//   - Names that differ only in case are one field to encoding/json. Only the value that the type writes remains.
-//   - A top-level field that the type cannot decode is overwritten with the program's value. If the execution's type has its own
-//     MarshalJSON or UnmarshalJSON, the whole snapshot is overwritten in that case.
-//
-// In lists:
-//   - An unchanged item without an identifier keeps its unknown fields when it moves, provided that the commit only adds, only removes or
-//     only reorders items. If a commit removes some of several equal items, the remaining ones lose their unknown fields.
-//   - Items that a decoder filters out stay only while the list is unchanged, and the type writes no new value or form in the other
-//     items.
-//   - Items that differ only in fields whose form changes lose their unknown fields if the decoder reorders them. If the differing fields
-//     are randomised, and a commit changes the list other than by appending, at most 256 of these items keep their unknown fields.
+// With the default JSON codec, a commit keeps stored fields that your Go type lacks, so that an old release of your
+// program does not erase the fields of a new one. With any other Codec, a commit stores exactly the codec's output. See
+// docs/snapshots.md.
 type Codec interface {
 	Marshal(v any) ([]byte, error)
 	Unmarshal(data []byte, v any) error

@@ -25,13 +25,12 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Store keeps executions in one collection, one document per execution. It is safe for concurrent use. It
-// owns its MongoDB client only if Connect created the client. It runs no goroutines between calls, except to
-// notify other processes of a commit, or to finish a shared command whose callers have returned. Close waits
-// for both.
+// Store keeps executions in one collection, one document per execution. Create one with New or Connect, and call Setup
+// at startup. A Store is safe for concurrent use, and concurrent calls can share one server command; see
+// docs/store-reference.md#shared-commands.
 //
-// Concurrent calls can share one server command. The driver's command monitor reports that command once, with the first call's context. A
-// store's first call also sends the command hello. On a standalone server, writes repeat it once a second.
+// A Store runs no goroutines between calls, except to notify other processes of a commit, or to finish a shared command
+// whose callers have returned. Close waits for both.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
@@ -60,7 +59,7 @@ type Store struct {
 	rateLimitedLog      *slog.Logger    // for warnings that could occur on every commit
 	derived             derivedStores   // the stores that package flow has derived from this one
 	origin              queueOrigin
-	systemTime          func() time.Time // time.Now, except in tests of a relay's lower bound
+	systemTime          func() time.Time // time.Now; tests replace it to control where a relay starts its search for due work
 
 	// These fields are set only in a store that holds one queue of package flow's runs.
 	purgeHook           atomic.Pointer[hook.PurgeHook]
@@ -73,13 +72,11 @@ type Store struct {
 	flusher     atomic.Pointer[hook.Flusher]
 }
 
-// New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store
-// ignores the client's encoding options, registry, concerns and read preference. The caller still owns the
-// client: Close leaves it connected.
-// Returns ErrInvalid if client is nil or a field of cfg is invalid.
+// New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store ignores the
+// client's encoding options, registry, concerns and read preference. The caller still owns the client: Close leaves it
+// connected.
 //
-// New checks names only against MongoDB's usual limits: 63 bytes for a database, and 255 for database.collection. Atlas Free and Flex
-// clusters have lower limits; see docs/servers.md#atlas.
+// Returns ErrInvalid if client is nil or a field of cfg is invalid.
 func New(client *mongo.Client, cfg Config) (*Store, error) {
 	if client == nil {
 		return nil, invalidFieldError("client", "must not be nil")
@@ -109,8 +106,8 @@ func (s *Store) initBatchers(cfg batch.Config) {
 	cfg.WithTimeout, cfg.IsSharded = s.withOpTimeout, s.isSharded
 	loads, inserts, updates := cfg, cfg, cfg
 	loads.ReadOnly = true
-	// batch.Inserts interrupts a command that a transaction blocks, so callers can wait for it. It cannot interrupt one
-	// that waits for a shard.
+	// Callers can keep waiting for an overdue batch of inserts, because batch.Inserts interrupts a command that a transaction
+	// blocks. It cannot interrupt a command that waits for an unavailable shard, which would delay the inserts for healthy shards.
 	inserts.KeepWaiting = func(context.Context) bool { return !s.isSharded() }
 	// A transaction that locks one document blocks a whole batch of updates. A standalone has no transactions, so there
 	// an overdue batch only means a slow server, and resolving each update on its own would add load.
@@ -222,14 +219,11 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// Connect creates a client for uri and returns a Store that owns it: Close disconnects the client. The
-// database is Config.Database, even if uri names another.
+// Connect creates a client for uri and returns a Store that owns it: Close disconnects the client. The database is
+// Config.Database, even if uri names another.
 //
-// Connect pings the server until it answers or ctx ends (30 s without a deadline), so a process may start at
-// the same time as its server. While waiting it logs the cause to Config.Logger, at once and then every
-// minute. A rejected login, or a ping that Atlas rejects for another reason, is tried three times, 1 s and
-// 2 s apart; the error includes the server's message. If uri has more than one @, the host may be part of the
-// password, so the log, the error and the errors that it wraps omit the cause; errors.Is still matches it.
+// Connect pings the server until it answers or ctx ends (30 s without a deadline), so a process may start at the same
+// time as its server. A rejected login is tried only three times. See docs/store-reference.md#connecting.
 //
 // Returns ErrInvalid if uri or cfg is invalid, and otherwise the last ping error.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
@@ -245,7 +239,7 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 		_ = client.Disconnect(context.WithoutCancel(ctx))
 		return nil, err
 	}
-	s.warnIfURIDatabaseIgnored(uri, cfg) // before a server has answered, the name may be part of a password
+	s.warnIfURIDatabaseIgnored(uri, cfg) // not earlier: in a malformed uri, the logged name could be part of the password
 	s.ownsClient = true
 	return s, nil
 }

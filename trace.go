@@ -18,21 +18,15 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// AppendTrace adds a step to an execution's trace (its recorded history) without a commit. The trace keeps
-// the latest Config.TraceMax steps. A step is any value that encodes as a BSON document; one without an
-// "index" field gets the next index. AppendTrace takes one round trip and does not retry after a lost reply.
+// AppendTrace adds a step to an execution's trace (its recorded history) without a commit. The trace keeps the latest
+// Config.TraceMax steps. A step is any value that encodes as a BSON document; one without an "index" field gets the
+// next index. AppendTrace takes one round trip and does not retry after a lost reply.
 //
-// The execution need not exist yet: its first commit keeps the steps. Until that commit, Load does not find
-// the execution, and Purge deletes the steps once the newest is old enough.
+// The execution need not exist yet: its first commit keeps the steps. Until that commit, Load does not find the
+// execution, and Purge deletes the steps once the newest is old enough.
 //
-// If AppendTrace creates an execution's document, and harel then makes the first commit, the Purge of release 1 (commit 374b649) can delete
-// the execution while it is still running.
-//
-// If the Python library harel also adds steps to the execution's trace, two steps can have the same "index", because harel numbers steps
-// with a counter of its own. The steps are still in the correct order.
-//
-// Returns ErrInvalid if id or step is invalid, Config.Clock returns a time outside the years 1 to 9999, or
-// ctx has an open transaction.
+// Returns ErrInvalid if id or step is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has an
+// open transaction.
 // Returns ErrUnknownOutcome if the reply was lost: the step may or may not be stored.
 // Returns ErrTooLarge if the document would exceed 16 MiB.
 // Returns ErrDamaged, leaving the trace unchanged, if the stored trace is not an array.

@@ -17,36 +17,29 @@ import (
 
 // UpdateOptions configures Update.
 type UpdateOptions struct {
-	// EventID identifies the event that Update's callback handles. If the execution has already processed the
-	// event, the callback is skipped. Otherwise the commit records the ID. Empty disables deduplication.
+	// EventID identifies the event that Update's callback handles. If it is among the execution's latest
+	// Config.ProcessedMax events, the callback is skipped. Otherwise the commit records the ID. Empty disables
+	// deduplication.
 	EventID string
 	// Create makes Update start from a zero execution with only its ID set, if none is stored.
 	Create bool
 }
 
-// Update loads execution id into exe, runs fn, and commits exe with the changes that fn filled in. On a
-// conflict it waits a random 1 to 100 ms and starts over, until ctx ends. Because fn may run more than once,
-// it must derive exe and ch from the loaded state and have no other side effects. Any error from fn, even an
-// error of this package, ends Update and is returned unchanged. If a commit's outcome is unknown, Update
-// resends the same commit. If resending cannot reveal the outcome, Update starts over only if opts.EventID
-// can detect a duplicate.
+// Update loads execution id into exe, runs fn, and commits exe with the changes that fn put in ch. On a conflict it
+// starts over, until ctx ends. An error from fn ends Update and is returned unchanged. If the execution has already
+// processed opts.EventID, Update skips fn and sets Deduplicated in the result.
 //
-// Whenever fn runs, exe holds only the stored state: a logger or client in an unexported field is nil.
-// Capture such dependencies in the closure, or set those fields at the start of fn.
+// fn may run more than once, so it must change only exe and ch, and must not use pointers into an earlier load.
+// Whenever fn runs, exe holds only the stored state: a logger or client in an unexported field is nil. Capture such
+// dependencies in the closure.
 //
-// Inside a relay's handler, Update may skip the read and use a cached copy of the previous handler commit to
-// this execution, or of the commit that took the lease. It does so only if opts.EventID is empty, and that commit took
-// at most 50 ms and is at most 5 ms old. If another writer has committed since, fn runs again on the stored state.
-//
-// If ctx carries an open transaction, Update tries once and returns any conflict.
-//
-// For a duplicate event, Update takes two round trips, as LoadForEvent does.
+// If ctx has an open transaction, Update tries once and returns any conflict.
 //
 // Returns ErrNotFound if the execution does not exist and opts.Create is not set.
 // Returns ErrInvalid if fn is nil or changes the ID or Version.
-// Returns ErrUnknownOutcome if ctx ended before the outcome was known, if it can no longer be determined, or
-// if the server rejects both the write and the read that would show it, other than to shed load.
-// Other errors are as for Load and Commit.
+// Returns ErrUnknownOutcome if Update could not learn whether its commit was applied. Call it again with the same
+// EventID. Without an EventID, a second call may apply the change twice.
+// Other errors are as for Load and Commit. See docs/store-reference.md#updates.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
 		return CommitResult{}, invalidFieldError("fn", "must not be nil")
@@ -134,7 +127,8 @@ func (s *Store) loadOrCreate(ctx context.Context, id string, exe Execution, opts
 	} else {
 		eventAlreadyProcessed, err = s.LoadForEvent(ctx, id, opts.EventID, exe)
 	}
-	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) { // ErrDamaged means that the execution exists, even if a user's Codec wrapped ErrNotFound
+	// ErrDamaged means that the execution exists, even if the error of a user's Codec wraps ErrNotFound.
+	if opts.Create && errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) {
 		return false, resetExecution(exe, id)
 	}
 	return eventAlreadyProcessed, err
@@ -161,9 +155,9 @@ func isResolvableUnknownOutcome(err error) bool {
 // canRerunWithoutDuplicatingEvent reports whether Update can start over without handling the event twice, after a commit
 // that may have been applied. That requires the execution to still remember the event's ID.
 func (s *Store) canRerunWithoutDuplicatingEvent(unknown *unknownOutcomeError) bool {
-	// If resending cannot reveal the outcome, only the stored event ID can prevent a duplicate. Newer commits
-	// evict that ID after ProcessedMax events (never, if negative). A window above 100 events is assumed, but
-	// not guaranteed, to still hold it.
+	// If resending cannot reveal the outcome, only the stored event ID can prevent a duplicate. The execution forgets
+	// that ID after ProcessedMax newer events (never, if negative). We assume, without a guarantee, that at most 100
+	// events are handled before the rerun, so a larger ProcessedMax is considered safe.
 	return !unknown.retryCannotResolve || s.cfg.ProcessedMax < 0 || s.cfg.ProcessedMax > 100
 }
 
