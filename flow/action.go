@@ -14,7 +14,8 @@ import (
 // Action is a registered effect with input In and result Out, which the engine can undo. It is safe for concurrent use.
 type Action[In, Out any] struct{ name string }
 
-// registeredAction holds an action's functions. They take stored values, so that they need no replay.
+// registeredAction holds an action's functions. They take the stored input and result, so the engine can finish or undo the action without
+// calling the workflow function.
 type registeredAction struct {
 	opts StepOptions
 	do   func(ctx context.Context, runID string, input payload) (payload, error)
@@ -117,7 +118,8 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 	return decodeCallResult[Out](c, cp, err)
 }
 
-// newActionStep returns the step that calls do. If the step has a record, the action in the record applies instead of the given one.
+// newActionStep returns the step that calls the action's do function. If the action's record (the checkpoint with its input) is already
+// stored, the step uses the registered name in that record instead of action, because a deploy may have changed the call since.
 func (a *activation) newActionStep(name, action string) *step {
 	recordName := runformat.ActionKind.Call(name)
 	record := a.history.Get(recordName)
@@ -145,8 +147,9 @@ func (c *Context) recordAction(s *step) {
 	s.encodeInput, s.IgnoreCancel = nil, true
 }
 
-// storeForNextLeaseHolder inserts cp, and then reads the lease. The next holder takes the lease before it reads the checkpoints. So that
-// process finds cp, or this one finds its claim and stops. Otherwise a stalled process could charge a customer after the run has failed.
+// storeForNextLeaseHolder inserts cp, and then checks that this process still holds the lease. A process that takes over the run does the
+// reverse: it takes the lease, and then reads the checkpoints. So either the new holder finds cp, or this process notices the new holder
+// and stops. Otherwise a stalled process could charge a customer after the run has failed, and nothing would refund the charge.
 func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
 	a, before := c.activation, c.cancelGuard
 	c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
@@ -157,8 +160,8 @@ func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
 	}
 }
 
-// blockIfRoleChanged blocks the run if a deploy has turned a begun step into an action, or the reverse. Both the workflow function and the
-// engine might undo the effect, or neither.
+// blockIfRoleChanged blocks the run if a deploy has turned a step that has begun into an action, or the reverse. The workflow function
+// undoes steps, and the engine undoes actions, so after such a change a charge could be refunded twice or not at all.
 func (c *Context) blockIfRoleChanged(s *step) {
 	const remedy = "restore the call, and keep the change from such runs with Version"
 	a := c.activation

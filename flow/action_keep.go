@@ -29,7 +29,7 @@ func Keep(c *Context) {
 	if c.passedActions = nil; len(steps) == 0 {
 		return
 	}
-	// The name is free: a stored Keep with that name would have kept its last step.
+	// Name the checkpoint after the last step. No stored Keep has that name, because steps holds only steps that are not kept yet.
 	names, _ := json.Marshal(steps) // strings always encode
 	cp := &checkpoint{Name: runformat.KeepKind.Call(steps[len(steps)-1]), Kind: runlog.KindKeep, Data: payload{JSON: string(names)}}
 	cp.KeptSteps = steps

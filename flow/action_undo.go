@@ -43,7 +43,8 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	if !a.dryRuns.isActive() {
 		r = c.recentRun(time.Time{})
 	}
-	// Without an error or a cancellation, nothing says that the actions are unwanted, and an undo cannot be taken back.
+	// If the function has neither failed nor been cancelled, the open actions may still be wanted. Block the run instead of undoing them,
+	// because a refund cannot be taken back.
 	switch continues := o.status == ""; {
 	case !r.Cancel && o.status == runformat.Done:
 		c.stopIf(bugf("the workflow succeeded without reaching the open actions %s; restore the calls to keep them, "+
@@ -95,7 +96,7 @@ func (c *Context) undoActions() outcome {
 		if record == nil {
 			c.stopIf(bugf("the record of the action %q is missing; restore the checkpoint, or terminate the run", name))
 		}
-		// An attempt without an outcome may have had its effect. Finishing the action resolves that, and yields the result for undo.
+		// An interrupted attempt may have had its effect. Finish the action first, to learn whether it needs undoing and to get its result.
 		if result := c.finishStep(a.newActionStep(name, record.Action)); result.Kind == runlog.KindResult {
 			c.finishStep(a.newUndoStep(name, record, result))
 		}

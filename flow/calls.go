@@ -59,7 +59,8 @@ func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
 	t.nextGenerationCalls = calls
 }
 
-// noteCheckpointLocked raises lastSeq past a checkpoint of another process. Otherwise a Rewind to it would keep the calls that follow it.
+// noteCheckpointLocked records that the call of cp has finished. It raises lastSeq to cp.Seq, which can be higher if another process has
+// stored cp. Otherwise later checkpoints would get lower sequence numbers than cp, and a Rewind to cp would wrongly keep them.
 func (t *callTable) noteCheckpointLocked(cp *checkpoint) {
 	t.hasNewCheckpoint, t.lastSeq = true, max(t.lastSeq, cp.Seq)
 	t.removeLocked(cp.Name)

@@ -33,7 +33,8 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 	return cause.At, cause.Reason
 }
 
-// cancellationOf returns the cancellation that a call has received. An earlier release stores none, so that call's time applies then.
+// cancellationOf returns the time and the reason of r's cancellation. If an earlier release has cancelled r without storing them, the time
+// is the deadline for a run that has timed out, and otherwise the moment at which a call returned ErrCancelled.
 func (a *activation) cancellationOf(r *run) cancellation {
 	var at time.Time
 	a.locked(func() {

@@ -45,7 +45,8 @@ func (a *activation) isLeftover(child *run) bool {
 
 // deleteLeftover deletes child, unless it has changed since it was loaded. An error ends the activation, which the relay then retries.
 func (a *activation) deleteLeftover(q *queue, child *run) error {
-	// To a former lease holder, the child of a later run looks like a leftover too.
+	// Check that this generation is still current. Otherwise a stalled process could mistake the child of a newer run with the same ID for a
+	// leftover, and delete it.
 	if hasEnded, err := a.checkpoints.HasEnded(a.ctx, a.generationID(), true); err != nil || hasEnded {
 		return cmp.Or(err, runlog.ErrRunEnded)
 	}

@@ -8,9 +8,8 @@ import (
 
 // This file keeps a cancelled run from making calls in search of checkpoints that need no undoing.
 
-// missesPayment reports whether d has missed a begun payment. A step of an earlier release has no role, and may be one.
-//
-// Every step that release 3 or 4 stored therefore counts as a payment.
+// missesPayment reports whether the dry run d has missed a payment that has begun. A step that release 3 or 4 stored has no role, so it may
+// be a payment, and counts as one.
 func (dr *dryRunner) missesPayment(d dryRun) bool {
 	return slices.ContainsFunc(dr.activation.begunSteps(runformat.PaymentRole, ""), func(name string) bool {
 		return d.stepsByName[runformat.ParseCall(name).Name] == nil
@@ -36,10 +35,12 @@ func (dr *dryRunner) applyLocked(r *run) {
 	}
 }
 
-// blockGuessedPayment blocks a cancelled run that would begin a payment as an extra call, although the dry run has missed no payment. If a
-// deploy had removed an approval, the search for its checkpoint would otherwise charge and ship a cancelled order. The run's first payment
-// is also blocked after an extra call. A later one is not, because it may be a refund. A crash leaves no evidence of a first attempt, so
-// the operator must check for one.
+// blockGuessedPayment blocks a cancelled run that would begin a new payment only to search for checkpoints that the dry run has missed.
+// Suppose that a deploy has removed a completed approval step. The search for its checkpoint would otherwise charge for a cancelled order,
+// and ship it. The rule applies only if none of the missed checkpoints is a payment.
+//
+// The run's first payment is also blocked if it follows a call that was made for that search. A later payment is not, because it may be a
+// refund. The error asks the operator to check for a charge, because a crash during a first attempt leaves no record.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {

@@ -45,8 +45,8 @@ func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
 	return o
 }
 
-// checkRegistrations returns a bug if this engine lacks a function that the run may need. An engine without an open action must not call
-// the workflow function, because its code does not know of that effect.
+// checkRegistrations returns a bug if this engine has not registered the run's workflow, or an action that may still need undoing. Such an
+// engine must not call the workflow function, because its code does not know of that action's effect and could not undo it.
 func (a *activation) checkRegistrations() error {
 	if a.workflowsByName[a.initial.DefinitionID] == nil && !a.initial.IsUndoing() {
 		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}

@@ -20,7 +20,8 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	a := c.activation
 	p := &mapCall{caller: c, name: name, totalItems: count}
 	p.isBegunCountExact = a.clean.beganClean && a.history.Get(name) != nil
-	// Keep the run from being clean if the branch stops in the next call. In a clean run, a limit without a MapState means all items began.
+	// Count the next call as an unresolved attempt, so that the run is not marked clean if the branch stops in it. Otherwise the next replay
+	// would find a clean run with a stored limit and no MapState, and conclude that all items have begun.
 	a.clean.addUnresolvedAttempts(1)
 	firstLimit := c.replayOrStoreNumber(name, func() int { return limit })
 	a.clean.addUnresolvedAttempts(-1)
@@ -49,9 +50,8 @@ func (p *mapCall) raiseBegunCount(n int) {
 	p.Begun = min(p.Begun, p.totalItems)
 }
 
-// recordState hands the Map's state to the next commit. To save space, it clears the state once a replay can do without it.
-//
-// A commit for each item would make Cancel and Signal keep losing their races with the run.
+// recordState passes the Map's state to the activation's next commit. To save space, it clears the state once a replay no longer needs it.
+// It does not commit: with a commit for each item, the writes of Cancel and Signal would keep failing with version conflicts.
 func (p *mapCall) recordState() {
 	a, state := p.caller.activation, p.MapState
 	if state.Begun == p.totalItems && state.Limit == 0 && !p.mustStoreBegunCount {

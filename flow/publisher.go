@@ -59,8 +59,9 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 	})
 }
 
-// releaseLocked lets commits store the draft. It does nothing at a call that a deploy has added before the last Answer, because the state
-// would be older than that reply. A replay that has succeeded, has a new reply or has reached the run's stops no longer needs that Answer.
+// releaseLocked lets commits store the draft. It holds the draft back if the replay has stopped before the last Answer that has replied, as
+// at a call that a deploy has added. Otherwise Engine.State would go back to a state from before that reply. The draft is released anyway
+// if the function has succeeded, has a new reply, or has reached all calls at which the run last stopped.
 func (p *publisher) releaseLocked(hasSucceeded bool) {
 	a := p.activation
 	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()
@@ -137,7 +138,8 @@ const (
 	requestOverheadBytes = 100
 )
 
-// evictAnswers removes the answered requests that exceed the limits. Those must be in the order of their answers.
+// evictAnswers removes the oldest answered requests, once the replies exceed the limits on their size, or on their count and age. The
+// answered requests must be sorted by the time of their answers.
 func evictAnswers(requests []request, now func() time.Time) []request {
 	count, size := 0, 0
 	for i, q := range slices.Backward(requests) {
@@ -160,7 +162,8 @@ func (p *publisher) isStoredIn(r *run) bool {
 	return !p.applyLocked(&saved)
 }
 
-// requestsAfterRerun returns the requests of the run that replaces r. Those whose signals end with r get a failure.
+// requestsAfterRerun returns the requests for the run that replaces r. A request that r has not read is marked as failed, because the new
+// run does not get its signal.
 func (r *run) requestsAfterRerun(now time.Time) []request {
 	var unread []request
 	for _, q := range r.Requests {

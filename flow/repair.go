@@ -72,7 +72,8 @@ func (p *repair) plan(ctx context.Context) error {
 	return err
 }
 
-// load reads the run, and then its checkpoints. It checks the pause in between, so that no engine adds a checkpoint unseen.
+// load reads the run, checks that it is paused and not leased, and then reads its checkpoints. If the check came last, an engine could add
+// a checkpoint after the read and release the run, and the repair would miss that checkpoint.
 func (p *repair) load(ctx context.Context) error {
 	r := new(run)
 	if err := p.runs.Load(ctx, p.args.Run, r); err != nil {

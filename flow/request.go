@@ -105,7 +105,8 @@ func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s sig
 	return r, ignoreErrUnchanged(err)
 }
 
-// isNewerThan is false for a stale read, which may lack a request. It also compares starts, because versions begin again after a deletion.
+// isNewerThan reports whether r is a later state of the run than other. Ask uses it to ignore a stale read, which may lack its request. It
+// also compares the start times, because versions begin again if the run is deleted and its ID is reused.
 func (r *run) isNewerThan(other *run) bool {
 	return r.Version > other.Version || r.StartedAt.After(other.StartedAt)
 }

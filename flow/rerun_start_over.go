@@ -14,9 +14,12 @@ import (
 // This file handles a signal from SignalWithStart that arrives just before its run ends. The commit that finishes the run also replaces
 // it, as SignalWithStart would have done just after the end.
 
-// signalsThatWouldLoop returns the numbers up to which an unread signal must not make r start over, or 0. They cover the signals that
-// r had from its start, until it reads any signal. After a failure, r must have read one of those, so that they get fewer. A run that
-// charges, reads the reply and fails would otherwise charge forever.
+// signalsThatWouldLoop returns the highest signal number that must not make r start over, or 0 if any unread signal may. There is one
+// result for a function that has returned, and one for a function that has failed.
+//
+// The signals that r had at its start cause no restart if r has read no signal at all. After a failure, r must have read one of those
+// initial signals, so that each restart leaves fewer of them. Otherwise a run that charges a card, reads the payment service's reply and
+// fails would start over and charge forever.
 func (a *activation) signalsThatWouldLoop(r *run) (afterReturn, afterFailure int64) {
 	if !a.history.HasConsumedAnyUpTo(math.MaxInt64) {
 		afterReturn = r.SignalsBefore
@@ -27,7 +30,8 @@ func (a *activation) signalsThatWouldLoop(r *run) (afterReturn, afterFailure int
 	return afterReturn, afterFailure
 }
 
-// signalsOfNextRun returns r's unread signals from the first that needs a new run after r has ended with the status, or nil.
+// signalsOfNextRun finds the first unread signal that makes r start over if r ends with the given status. It returns that signal and all
+// later ones, or nil if there is none.
 func (a *activation) signalsOfNextRun(r *run, status string) []signal {
 	lastIgnored, afterFailure := a.signalsThatWouldLoop(r)
 	if status == runformat.Failed {

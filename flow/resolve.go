@@ -55,8 +55,9 @@ func (p *repair) planResolve() error {
 	return nil
 }
 
-// pendingStep returns the state of a call, and whether it is a step that may be resolved. An action needs its record, or nothing could
-// undo it. An action or an undo that crashes every process has no state, but its record or the run's decision shows that it is due.
+// pendingStep returns the state of the named call, and whether ResolveStep may resolve it. An action qualifies only once its input is
+// stored, because its undo needs that input. An action or an undo that crashes every process never gets an entry in Calls, so pendingStep
+// recognizes it by the stored input, or by the run's stored decision to undo.
 func (p *repair) pendingStep(name string) (state callState, ok bool) {
 	state, ok = p.run.Calls[name]
 	for _, action := range p.history.Actions(p.run.Status, &p.run.GenerationState) {

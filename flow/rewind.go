@@ -69,7 +69,8 @@ func (w *rewind) plan(ctx context.Context) error {
 	return cmp.Or(w.checkCancellation(), w.checkDroppedActions(), w.checkMaps(), w.checkChildren(), w.selectSignals())
 }
 
-// planRepeat finishes the deletions of the latest rewind. No commit follows, so it confirms that the history was not being deleted.
+// planRepeat handles a repetition of the latest rewind, which only has to finish deleting the dropped children and checkpoints. It makes no
+// commit that would detect a stale read, so it first checks that the generation has not ended since the checkpoints were read.
 func (w *rewind) planRepeat(ctx context.Context, last runformat.Rewind) error {
 	if hasEnded, err := w.checkpoints.HasEnded(ctx, w.history.ID, false); err != nil || hasEnded || !slices.Equal(last.Except, w.args.Except) {
 		return cmp.Or(err, refuse("an earlier rewind of run %q has dropped %q; rewind to one of its current checkpoints", w.run.ID, last.From))
@@ -101,7 +102,8 @@ func (w *rewind) selectCheckpoints() error {
 	w.kept = new(runlog.History)
 	for _, cp := range w.stored {
 		call, decisive := r.currentCall(cp.Name), cp
-		// A child reports once, so its result stays with its start. An action's record goes with its outcome, or the action would be open.
+		// Keep a child's result if its start is kept, because the child will not report it again. Keep an action's input only together with its
+		// outcome, because an input without an outcome would make the action count as open.
 		if isChildResult(cp.Name) || cp.Kind == runlog.KindAction && call != r.currentCall(w.from.Name) {
 			decisive = w.history.Get(call)
 		}
@@ -140,7 +142,8 @@ const maxCopiesPerInsert = 1000
 
 func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	r, ch := *w.run, mongostore.Changes{}
-	// Date the generation ahead, so that no scan for orphans deletes the copies before the commit.
+	// Give the new generation a timestamp an hour ahead. No run refers to the copies until the commit, so the scan for orphaned checkpoints
+	// could otherwise delete them.
 	next := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
 	for series := range slices.Chunk(w.copyKept(), maxCopiesPerInsert) {
 		if err := w.checkpoints.InsertInOrder(ctx, next, series); err != nil {
@@ -202,7 +205,8 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	}
 }
 
-// reopenInDoubt makes a rewound run due, or queues it. The run is not clean, so that a cancellation does not skip its next step.
+// reopenInDoubt makes a rewound run due, or queues it for its limit. It marks the run as not clean, because the next step may have had an
+// effect before the rewind. A cancellation must therefore not skip that step.
 func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 	r.cancelTimer(ch)
 	if r.Status = runformat.Running; !r.Cancel {

@@ -7,7 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// checkActionStates refuses a run whose actions may have changed unseen, or have been undone. A replay would rely on their effects.
+// checkActionStates refuses the rewind if an action has no outcome, or if the run may have begun to undo its actions. The rewound run would
+// otherwise rely on an effect that may be gone, and for example ship an order that has been refunded.
 func (w *rewind) checkActionStates() error {
 	r := w.run
 	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
@@ -24,8 +25,9 @@ func (w *rewind) checkActionStates() error {
 	return nil
 }
 
-// checkCancellation lets a run that has received ErrCancelled drop only its last step, or one that was resolved. Sequence numbers do not
-// show where a Map or Child.Wait received it, and a replay from before that point might ship the order, or never reach its refund.
+// checkCancellation refuses to rewind a run that has received ErrCancelled, unless the rewind drops only the run's last step or one
+// resolved step. The checkpoints do not show when a Map or Child.Wait returned ErrCancelled. A rewind to before that point could make the
+// replay ship the cancelled order, or never reach its refund.
 func (w *rewind) checkCancellation() error {
 	hasReceived := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return cp.Kind == runlog.KindCancelled })
 	for _, state := range w.run.Maps {
@@ -40,7 +42,8 @@ func (w *rewind) checkCancellation() error {
 		"or a resolved step with all later checkpoints as exceptions, or start a new run", w.run.ID)
 }
 
-// checkMaps refuses to keep an item's checkpoint without that of its Map. An enclosing Map would not know that it has begun the item.
+// checkMaps refuses a rewind that keeps the checkpoint of a Map's item, but drops the checkpoint of that Map. Otherwise an enclosing Map
+// would not know that it has begun the item to which the kept checkpoint belongs.
 func (w *rewind) checkMaps() error {
 	hasMap := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return runformat.ParseCall(cp.Name).Kind == runformat.MapKind })
 	for _, cp := range w.stored {
@@ -54,7 +57,8 @@ func (w *rewind) checkMaps() error {
 	return nil
 }
 
-// checkDroppedActions refuses to forget an action's effect. A resolved action may be the target, so that a wrong result can be replaced.
+// checkDroppedActions refuses a rewind that drops a successful action or a Keep. The run would forget a charge and never refund it, or
+// refund a charge that was final. The rewind may target an action that ResolveStep has resolved, so that a wrong result can be replaced.
 func (w *rewind) checkDroppedActions() error {
 	for _, cp := range w.dropped {
 		if cp.Kind == runlog.KindKeep || isSuccessfulAction(cp) && (cp != w.from || !cp.Resolved) {

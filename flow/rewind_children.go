@@ -22,7 +22,8 @@ type descendant struct {
 	stored []*checkpoint // read only if the run is deleted
 }
 
-// planDescendants sets w.deleted, and adds the results of the kept children to w.kept. No notification would reach the new generation.
+// planDescendants lists the descendants to delete in w.deleted. It adds the results of the kept children to w.kept, because a child
+// notifies only the generation that has started it, so the new generation would wait forever.
 func (w *rewind) planDescendants(ctx context.Context) error {
 	queues, err := w.queries.QueueNames(ctx) // RunChild does not record its child's queue
 	if err != nil {
@@ -56,7 +57,7 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 		}
 		for _, r := range runs {
 			d := &descendant{run: *r, queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(r.ID))}
-			// A repeated rewind must leave the children that the run has started since.
+			// A repeated rewind must not delete the children that the run has started since the first rewind.
 			if parent.hasStarted(&d.run) && (!w.preview.IsRepeat || d.Parent.Generation != w.run.Generation) {
 				children = append(children, d)
 			}

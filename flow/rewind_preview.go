@@ -73,7 +73,8 @@ func (w *rewind) describe() {
 	w.addNotes()
 }
 
-// unfinishedCalls returns the sorted names of the known calls without a checkpoint. Terminate erases Calls, and Resume adds none.
+// unfinishedCalls returns the sorted names of the known calls without a checkpoint. r.Calls alone would miss some: Terminate erases it, and
+// Resume does not add the steps that it will retry. So FailedAttempts and Resumes are searched too.
 func (r *run) unfinishedCalls(h *runlog.History) []string {
 	names := slices.Collect(maps.Keys(r.Calls))
 	for _, attempt := range r.FailedAttempts {

@@ -56,7 +56,8 @@ func (r *run) holdsSchedule() bool {
 
 func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
-// generations returns the generations that rewinds have replaced, and then the current one. Only the first is dated at its start.
+// generations returns the generations that rewinds have replaced, and then the current one. Only the first one's ObjectID has the time at
+// which it began, because a rewind gives its generation a timestamp in the future.
 func (r *run) generations() []bson.ObjectID {
 	return append(slices.Clip(r.CurrentRewind().Earlier), r.Generation)
 }
@@ -107,7 +108,8 @@ func (r *run) wake(ch *mongostore.Changes) {
 	}
 }
 
-// forceWake is like wake. If an activation is in progress, it may miss the caller's change to r, so raising Wakeups makes another follow.
+// forceWake is like wake, and also raises Wakeups. An activation in progress may have read r before the caller's change. When it finds that
+// Wakeups has grown, it asks for another activation instead of suspending the run.
 func (r *run) forceWake(ch *mongostore.Changes) {
 	r.Wakeups++
 	r.wake(ch)

@@ -184,8 +184,9 @@ func (s *schedule) logFailedStart(at time.Time, err error) {
 
 func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
 
-// isRunFor reports whether r, which has the ID of the time at, is that time's run. A deploy may have moved the schedule from r's workflow,
-// so a run of another workflow counts too, unless it was started before its time, which no schedule does.
+// isRunFor reports whether r, which has the run ID for the scheduled time at, was started by this schedule. A run of another workflow
+// counts too, because a deploy may have moved the schedule to a new workflow. It does not count if it was started before at, because a
+// schedule never starts a run early.
 func (s *schedule) isRunFor(at time.Time, r *run) bool {
 	return r.DefinitionID == s.workflow || !r.startedAt().Before(at.Truncate(time.Second))
 }

@@ -97,7 +97,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	return err
 }
 
-// storeBusyPeriod records that the engine runs until 15 s from now, and repeats that every 10 s, so the record lasts until any crash.
+// Each record claims that the engine runs for another 15 s, and is renewed every 10 s. So it covers the time up to any crash.
 const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
 
 // loadIfActive returns the schedule's own run, or nil if the schedule would start no runs even with a free worker, as in a pause.

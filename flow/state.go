@@ -32,7 +32,8 @@ func (c *Context) SetState(v any) {
 // if the run has no state yet. v may be nil. State needs no registered workflow, and also reads a finished run. It reads as
 // mongostore.Store.Load does, but outside any transaction in ctx.
 //
-// Returns ErrNotFound, or ErrDamaged if the state does not decode into v. Returns ErrInvalid if id is invalid or v is not a pointer.
+// Returns ErrNotFound if the run does not exist, and ErrDamaged if the state does not decode into v.
+// Returns ErrInvalid if id is invalid or v is not a pointer.
 func (e *Engine) State(ctx context.Context, id string, v any) (status string, err error) {
 	if err := cmp.Or(validateName("id", id), validateTarget("v", v)); err != nil {
 		return "", err

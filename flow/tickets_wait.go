@@ -94,7 +94,7 @@ func (tc *ticketChanges) markBegun(t ticket) {
 	}
 }
 
-// beginActivation updates a run's tickets before its function is called, and makes sure that this engine runs the passes of their limits.
+// beginActivation updates a run's tickets before its function is called, and makes sure that this engine assigns the slots of limits.
 func (tc *ticketChanges) beginActivation() error {
 	a := tc.activation
 	_ = a.startServingLimits() // it fails only for a queue whose name is too long to have limits
@@ -169,7 +169,8 @@ func ticketMatchesStep(t ticket, s *step) bool {
 	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key && limits.CostOf(t.ID) >= s.Ticket.Cost
 }
 
-// release gives up t, unless t is zero. The syncer commits that at once, so that freeing the slot need not wait for a slow branch.
+// release frees the slot of t or ends its wait, unless t is zero. The syncer commits that at once, so that freeing the slot need not wait
+// for a slow branch.
 func (tc *ticketChanges) release(t ticket) {
 	if t.ID == "" {
 		return
