@@ -14,11 +14,12 @@ import (
 
 const (
 	abortWaitAfterCtxDone = 700 * time.Millisecond // how long a caller waits for an abort after ctx is done
-	// abortWaitAfterCommitAttempt replaces that wait after a failed or unanswered commit. It allows for a few reconnects, which the
-	// driver tries only every 500 ms.
+	// abortWaitAfterCommitAttempt replaces abortWaitAfterCtxDone after a failed or unanswered commit. It allows for a few
+	// reconnects, which the driver tries only every 500 ms.
 	abortWaitAfterCommitAttempt = 1500 * time.Millisecond
 
-	// maxTxnLifetime is when a server has aborted a transaction by itself. By default, it checks every 30 s for those older than 60 s.
+	// maxTxnLifetime is the age by which the server has aborted a transaction by itself. By default, the server checks every
+	// 30 s for transactions that are older than 60 s.
 	maxTxnLifetime = 90 * time.Second
 )
 
@@ -35,8 +36,9 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	}
 }
 
-// abortInBackground repeats the abort for as long as the server may hold the locks. It waits for the reply only as long as for any
-// command, or for grace once ctx is done. If it stops waiting, the session stays in use until txn.backgroundAbortDone is closed.
+// abortInBackground starts a goroutine that repeats the abort until the server answers, for up to maxTxnLifetime. The
+// caller waits for that goroutine for the timeout of one command, or for grace once ctx is done. If the caller stops
+// waiting, the session must not be reused or ended until txn.backgroundAbortDone is closed.
 func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duration) {
 	session, done := txn.session, make(chan struct{})
 	go func() {
@@ -55,8 +57,11 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 	}
 }
 
-// abortOnServer aborts a transaction that has failed with cause. After a network error, the driver sends the abort to any mongos. One
-// that does not know the transaction informs no shard, so the session is then killed.
+// abortOnServer aborts a transaction that has failed with cause.
+//
+// After a network error, the driver may send the abort to a different mongos than the transaction used. That mongos answers
+// NoSuchTransaction and does not contact the shards, which would keep their locks. In that case abortOnServer kills the
+// session, which aborts the transaction on every shard.
 func (s *Store) abortOnServer(ctx context.Context, session *mongo.Session, cause error) error {
 	isResent, err := mongox.AbortOnServer(ctx, session, writeconcern.WCMajority)
 	if s.routing().IsSharded() && mongox.HasCode(err, mongox.CodeNoSuchTransaction) && (isResent || mongo.IsNetworkError(cause)) {
@@ -65,23 +70,27 @@ func (s *Store) abortOnServer(ctx context.Context, session *mongo.Session, cause
 	return err
 }
 
-// allowAbortAfterCommit works around a driver quirk: after a commit, a command gets the transaction ID only if CommitTransaction has
-// been called again and has timed out. The expired context keeps that call from sending anything.
+// allowAbortAfterCommit makes it possible to send abortTransaction after a commit attempt. Once CommitTransaction has
+// returned, the driver stops attaching the transaction's ID to commands, unless that call timed out. This function
+// therefore calls CommitTransaction again with an expired context, which times out without sending anything.
 func (txn *txnAttempt) allowAbortAfterCommit(ctx context.Context) {
 	expired, cancel := context.WithDeadline(context.WithoutCancel(ctx), time.Now())
 	defer cancel()
 	_ = txn.session.CommitTransaction(expired)
 }
 
-// sendAbort runs the abortTransaction command once, because Session.AbortTransaction discards the reply.
+// sendAbort sends the abortTransaction command once, and returns the server's error. Session.AbortTransaction would discard
+// that error.
 func (txn *txnAttempt) sendAbort(ctx context.Context, grace time.Duration) error {
 	ctx, cancel := withGracePeriod(ctx, txn.store.opTimeout, grace)
 	defer cancel()
 	return txn.store.client.Database("admin").RunCommand(mongo.NewSessionContext(ctx, txn.session), kv("abortTransaction", 1)).Err()
 }
 
-// preventCommit keeps the transaction in ctx from committing the part of an Append that preceded err. An event that is stored without
-// its deliveries would make every later Append of its ID a duplicate. It returns the error for the caller.
+// preventCommit makes sure that the transaction in ctx cannot commit after an Append has failed partway with err. If the
+// caller ignored the error and committed, an event could be stored without its deliveries. Every later Append of that ID
+// would be skipped as a duplicate, so the event would never be delivered. preventCommit returns the error that Append
+// should return.
 func (s *Store) preventCommit(ctx context.Context, err error) error {
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		txn.appendErr = cmp.Or(txn.appendErr, err)
@@ -89,7 +98,7 @@ func (s *Store) preventCommit(ctx context.Context, err error) error {
 	}
 	ctx, cancel := withGracePeriod(ctx, maxTxnLifetime, abortWaitAfterCtxDone)
 	defer cancel()
-	// A conflict has already aborted the transaction.
+	// After a write conflict no abort is needed, because the server has already aborted the transaction.
 	if isWriteConflict(err) || mongox.IsAnswered(s.abortOnServer(ctx, mongo.SessionFromContext(ctx), err)) {
 		return err
 	}

@@ -45,7 +45,8 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Deliv
 			}
 		}
 	}
-	// Earlier versions store no claim time, but they do store the start of a long-running attempt.
+	// A delivery that an earlier version has claimed has no ClaimedAt. Sort it by the start of its long-running attempt, if
+	// any, or else by the end of its lease.
 	began := func(d Delivery) time.Time { return cmp.Or(d.ClaimedAt, d.RunningSince, d.Until) }
 	slices.SortFunc(leased, func(a, b Delivery) int { return cmp.Or(began(a).Compare(began(b)), cmp.Compare(a.ID, b.ID)) })
 	return leased[:min(len(leased), limit)], complete && len(leased) <= limit, nil

@@ -25,40 +25,24 @@ const (
 	maxIdentifierBytesPerAppendBatch = 8 << 20 // applies to a batch's event IDs, and separately to its "handler:key" queue names
 )
 
-// Append stores events and their deliveries in the transaction that ctx carries, which may have been started
-// by Transaction or by the caller. The writes commit or abort with that transaction.
+// Append stores events and their deliveries in the transaction that ctx carries, which Transaction or the caller has
+// started. If Append fails, return its error from the transaction's callback immediately.
 //
-// Append is idempotent by event ID until the event is purged. If the ID is already stored or occurs earlier
-// in the call, Append only adds deliveries for handlers that the event did not have. A duplicate that has a
-// different payload and adds no handler is skipped, with a rate-limited warning in the log.
+// Append is idempotent by event ID until the event is purged. For a duplicate ID, it only adds deliveries for handlers that
+// the event did not have. By default, a duplicate that has a different payload and adds no handler is skipped with a
+// warning in the log.
 //
-// Events get per-key sequence numbers in commit order. Two open transactions that append to the same key
-// therefore conflict, and one must be retried, which Transaction does automatically. On hot keys, append
-// first and keep the transaction short.
-//
-// Any error other than those below can abort the transaction, so that no event is stored without its deliveries.
-// Return it from the callback immediately. In a session of your own, Append waits for that abort until ctx is done, for
-// at most 90 s. If the server has not answered by then, the error says that you must abort the transaction.
-//
-// Each command times out after 10 s; see mongostore.Config.OpTimeout. In a session of your own, a deadline of ctx replaces that
-// limit for the writes.
-//
-// The number of round trips does not grow for up to 20,000 events. Larger batches are split, as are those with over 100,000 deliveries that
-// have a key, or 8 MiB of identifiers.
-//
-// If a call has several events, and Append rejects one because its ID is already in use, Append deletes the other events that it has just
-// inserted. That needs the privilege remove on the events collection.
-//
-// Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and
-// writes nothing, if:
-//   - a message has no ID, type or handlers, cannot be encoded as JSON, is not valid UTF-8, or has an ID,
-//     type, key or handler longer than 2,048 bytes;
+// Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid, and writes
+// nothing, if:
+//   - a message has no ID, type or handlers, cannot be encoded as JSON, is not valid UTF-8, or has an ID, type, key or
+//     handler longer than 2,048 bytes;
 //   - a duplicate has a different type or key;
 //   - a duplicate has a different payload, and it adds a handler or Config.StrictAppend is set; or
 //   - the session belongs to another client.
 //
-// Returns an error that matches both ErrTooLarge and ErrInvalid if an event exceeds 16 MiB minus 64 KiB, or
-// if handlers added by later calls use up those 64 KiB. Returns ErrNoTransactions on a standalone server.
+// Returns an error that matches both ErrTooLarge and ErrInvalid if an event exceeds 16 MiB minus 64 KiB, or if handlers
+// added by later calls use up those 64 KiB. Returns ErrNoTransactions on a standalone server. Any other error can abort the
+// transaction. See docs/outbox-reference.md#appending.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 	return s.appendMessages(ctx, msgs, appendOptions{isStrict: s.cfg.StrictAppend})
 }
@@ -144,9 +128,9 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 		return err
 	}
 	for key, n := range counts {
-		last[key] -= n // now the sequence number just before the first new event
+		last[key] -= n // the sequence number just before the first new event
 	}
-	if txn == nil { // the transaction belongs to the driver, to a step of flow or to another Store
+	if txn == nil { // this Store's Transaction did not start the transaction; the application, flow or another Store did
 		txn = newTxnAttempt(nil)
 		mongox.AfterCommit(ctx, func() {
 			s.makeClaimsSeeAppendedDeliveries(txn)
@@ -190,7 +174,8 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 	snapshot.keyQueuesWithActiveDelivery, errs[0] = s.findKeyQueuesWithActiveDelivery(ctx, keyQueues)
 	snapshot.maxSequenceByKey, errs[1] = s.queries().readMaxSequenceByKey(ctx, keys)
 	if callerTxn {
-		// If the transaction later sees a counter that differs from its committed value, it has already appended to that key.
+		// buildDeliveryDocs compares these committed counters with the transaction's own view of them. If a counter differs, an
+		// earlier Append in this transaction has used the key, and the new deliveries must wait for that Append's deliveries.
 		snapshot.committedSequenceCounterByKey, errs[2] = s.readSequenceCounters(ctx, keys)
 	}
 	return snapshot, errors.Join(errs[:]...)
@@ -238,7 +223,7 @@ func decodeSequencesByKey(docs []bson.Raw) map[string]int64 {
 func (s *Store) allocateSequences(ctx context.Context, counts map[string]int64) (map[string]int64, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	keys := slices.Sorted(maps.Keys(counts)) // a fixed order keeps two appenders from aborting each other
+	keys := slices.Sorted(maps.Keys(counts)) // in opposite orders, two transactions could each lock one key and abort on the other
 	if len(keys) == 1 {
 		doc, err := s.sequenceCounters.FindOneAndUpdate(ctx, kv("_id", keys[0]), sequenceCounterIncrementPipeline(counts[keys[0]]),
 			options.FindOneAndUpdate().SetUpsert(true).SetReturnDocument(options.After)).Raw()
@@ -280,10 +265,11 @@ func (s *Store) raiseKeyCountersAboveStoredSeqs(ctx context.Context, last, count
 	return nil
 }
 
-// buildDeliveryDocs returns one delivery document per message and handler. A key's sequence numbers start at
-// last[key]+1. It also records in txn which handlers to wake and which queues to check after the commit.
-// Later deliveries of a queue are stored as waiting. If all were pending until a claim set them aside, the first claim would
-// pay for the whole backlog.
+// buildDeliveryDocs returns one delivery document per message and handler. A key's sequence numbers start at last[key]+1.
+// It also records in txn which handlers to wake and which queues to check after the commit.
+//
+// Only the first delivery of a queue is stored as pending, and the later ones as waiting. If a key's whole backlog were
+// pending, the first claim would have to read all of it and change it to waiting.
 func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot preAppendSnapshot, txn *txnAttempt, now time.Time) (docs []any) {
 	callerTxn := txn.txnSession == nil
 	next := maps.Clone(last)
@@ -295,9 +281,9 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 		for _, h := range e.handlers {
 			keyQueue := keyQueueName(h, e.orderingKey)
 			_, seen := txn.hasBlockedDeliveryByHandlerKey[keyQueue]
-			// A delivery waits if an earlier one in its queue seems unfinished. If that one has in fact
-			// finished, nothing would end the wait, so the queue is checked again after the commit. In case
-			// of a crash before then, the first waiting delivery is flagged for repairFlaggedKeyQueues.
+			// A delivery waits if an earlier one in its queue seems unfinished. The snapshot may be stale: if the earlier delivery
+			// has already finished, no worker would unblock the new one. The queue is therefore checked again after the commit. The
+			// first waiting delivery is also flagged for repairFlaggedKeyQueues, in case the process crashes before that check.
 			wait := keyQueue != "" && (snapshot.keyQueuesWithActiveDelivery[keyQueue] || appendedBefore || seen)
 			docs = append(docs, buildDeliveryDoc(e, h, keyQueue, next[e.orderingKey], wait, wait && !txn.hasBlockedDeliveryByHandlerKey[keyQueue], now))
 			txn.handlersToWakeAfterCommit[h] = true

@@ -20,10 +20,9 @@ import (
 // BusConfig configures a Bus. The zero value of each field selects its default. Negative values are invalid
 // unless the field says otherwise.
 type BusConfig struct {
-	// LeaseFor is how long a lease lasts without renewal, and thus how long a crashed process delays its
-	// deliveries. The bus renews a lease every LeaseFor/4. The clocks of different processes may differ by up
-	// to LeaseFor/4. The default is 30 s; it must be between 100 ms and one year.
-	// From 30 s up, a handler outlasts an election, for which a renewed lease lasts up to 5.5 s longer.
+	// LeaseFor is how long a worker's exclusive right to a delivery lasts without renewal, and thus how long a crashed process
+	// delays its deliveries. The bus renews its leases automatically. The default is 30 s; it must be between 100 ms and one
+	// year. See docs/outbox-reference.md#leases.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration
@@ -44,9 +43,6 @@ type BusConfig struct {
 
 // Bus publishes events to subscribers and runs their handlers. Any number of processes can share the work.
 // Create a Bus with NewBus, and call Subscribe before Run. Its methods are safe for concurrent use.
-//
-// A Bus finds deliveries through an index on their due time. Finished deliveries leave deleted keys at the start of that index, which slow
-// down queries for up to about a minute. Like a relay, a busy Bus therefore starts most queries where it last found work.
 type Bus struct {
 	store          *Store
 	cfg            BusConfig
@@ -61,8 +57,8 @@ type Bus struct {
 
 	pollRequests           chan struct{} // a send makes the poll loop run immediately
 	deliveryOutcomeBatcher runner.Batcher[queuedFinishRequest]
-	// Deliveries that were running when a process crashed, and so may have caused the crash. All handlers
-	// share the list, because a crash interrupts them all.
+	// suspectedPoisonMessages holds the deliveries that were running when a process crashed, and so may have caused the crash.
+	// All handlers share the list, because a crash interrupts them all.
 	suspectedPoisonMessages runner.Suspects
 	completedDeliveryCount  atomic.Int64
 }
@@ -95,17 +91,15 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	return b, nil
 }
 
-// Run delivers events until ctx is done, and then returns nil. At that point it starts no more handlers and
-// releases the claimed deliveries that have not started. Running handlers get StopTimeout to finish; then Run
-// cancels their contexts and waits for them. Unless a handler ignores its ctx, Run returns within StopTimeout
-// plus 2 s, even if the server is unavailable.
+// Run delivers events until ctx is done, and then returns nil. Server errors do not stop it. Run does not call Setup, but
+// logs a warning if indexes are missing. Only one Run or Drain may be active at a time.
 //
-// While a shard is down, Run continues with the deliveries that are stored, together with their events, on other
-// shards, and logs a warning. That needs MongoDB 6.2 or later.
+// Once ctx is done, Run starts no more handlers and releases the claimed deliveries that have not started. Running handlers
+// get StopTimeout to finish; then Run cancels their contexts and waits for them. Unless a handler ignores its ctx, Run
+// returns within StopTimeout plus 2 s, even if the server is unavailable.
 //
-// Server errors do not stop Run. It does not call Setup, but logs a warning if indexes are missing. Only one
-// Run or Drain may be active at a time. Returns ErrInvalid if the bus is already running or ctx has an open
-// transaction, and ErrNoTransactions on a standalone server.
+// Returns ErrInvalid if the bus is already running or ctx has an open transaction, and ErrNoTransactions on a standalone
+// server.
 func (b *Bus) Run(ctx context.Context) error {
 	ctx, subs, err := b.markRunning(ctx)
 	if err != nil {
@@ -157,7 +151,7 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	b.checkIndexes(mongox.MarkRetried(ctx), &wg) // a timeout only skips the warning
+	b.checkIndexes(mongox.MarkRetried(ctx), &wg) // if the check times out, Drain goes on without the warning
 	before := b.completedDeliveryCount.Load()
 	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.
 	// Make such deliveries claimable now. Claim does so only once a second, too rarely for tests.
@@ -176,8 +170,8 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 	return int(b.completedDeliveryCount.Load() - before), wrapErr("drain", err)
 }
 
-// checkIndexes logs a warning if indexes are missing. Behind a router the check runs in a goroutine of wg, because the
-// shard that lists the indexes may be down.
+// checkIndexes logs a warning if indexes are missing. Behind a router, the check runs in a goroutine of wg. The shard that
+// lists the indexes may be down, and waiting for it would delay the deliveries on the other shards.
 func (b *Bus) checkIndexes(ctx context.Context, wg *sync.WaitGroup) {
 	if b.store.routing().IsSharded() {
 		wg.Go(func() { b.store.warnOfMissingIndexes(ctx) })
@@ -207,7 +201,8 @@ func (b *Bus) drainSubscriptions(ctx context.Context, subs []*subscription) erro
 		if !claimedAny { // any remaining due deliveries are blocked by other workers
 			return nil
 		}
-		if err := b.store.repairFlaggedKeyQueues(ctx, b.store.newPoller(true)); err != nil { // wake any delivery that still waits for an earlier one that has already finished
+		// Unblock any delivery that still waits for an earlier one that has already finished.
+		if err := b.store.repairFlaggedKeyQueues(ctx, b.store.newPoller(true)); err != nil {
 			return err
 		}
 		if due, _, err := b.store.findDueHandlers(ctx, b.store.newPoller(true), handlerIDs(subs), 0); err != nil || len(due) == 0 {

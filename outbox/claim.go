@@ -38,28 +38,18 @@ const (
 	maxClaimPageSize      = 1000 // maximum number of due deliveries that a claim reads per query
 )
 
-// Claim leases due deliveries and returns them. If none is due, it returns no deliveries and a nil error. It
-// skips deliveries that are locked by an open transaction, and dead-letters malformed ones.
+// Claim leases due deliveries and returns them, normally earliest due first. It is for programs that deliver events without
+// a Bus. End each lease with Complete, Retry, Release or Bury, or renew it with Extend. Once a lease has expired, the
+// delivery can be claimed again. If nothing is due, Claim returns no deliveries and a nil error.
 //
-// Deliveries are claimed earliest due first, unless a concurrent claim takes them. With a large backlog,
-// Claim may reread the front of the queue only once a second. It can then take that long to notice a delivery
-// that another process, or a transaction that the caller manages, puts ahead of all others.
+// For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and no other one
+// has an unexpired lease. Each handler therefore receives the events of a key one at a time, in commit order. Claim skips
+// deliveries that are locked by an open transaction, and dead-letters malformed ones.
 //
-// For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and
-// no other one has an unexpired lease. Each handler therefore receives the events of a key one at a time, in
-// commit order.
+// Returns ErrInvalid if opts is invalid or ctx has an open transaction. If a command fails or times out before any delivery
+// is claimed, Claim returns that error and no deliveries.
 //
-// A claim normally takes four commands, two of them concurrent, or one command if nothing is due. Deliveries
-// that wait behind an earlier one add no cost. A crash can leave a delivery waiting although the earlier one
-// has finished; Claim repairs such deliveries once a second, with at least one more command.
-//
-// On a sharded cluster a claim takes more commands. It skips a shard that does not answer within about 500 ms if
-// the others have due deliveries. Otherwise it waits for that shard, and fails if the shard is down. Claim also skips a delivery
-// that waits for a shard to commit a transaction, if others are due. Otherwise it waits for that commit, and fails after about 4 s.
-//
-// If a command fails or times out before any delivery is claimed, Claim returns that error and no deliveries. Bus.Drain returns it too, and
-// Bus.Run logs it. Claim releases the leases that it does not return; if the server stays unavailable, they expire. Returns ErrInvalid if
-// opts is invalid or ctx has an open transaction.
+// See docs/outbox-reference.md#claiming.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err
@@ -113,18 +103,22 @@ func (o ClaimOptions) validate() error {
 	return validateHandlerIDs("ClaimOptions.Handlers", o.Handlers)
 }
 
-// claimOperation is the state of one call to Claim. Two deliveries with the same handler and key must not run at
-// once. A claim therefore leases first, then checks for such a conflict, and gives the lease back if it finds
-// one. In this order, two concurrent claims cannot both miss each other's lease.
+// claimOperation is the state of one call to Claim.
+//
+// Two deliveries with the same handler and key must not run at once. A claim therefore leases a delivery first, then checks
+// for another lease in the same queue, and releases its own lease if it finds one. If claims checked before leasing, two
+// concurrent claims could each find no lease, and both would run their deliveries.
 type claimOperation struct {
 	*Store
 	opts              ClaimOptions
 	claimedDeliveries []*Delivery
-	leasedGroups      map[string]bool // by exclusionGroup; a slow call's own leases can expire and appear on a later page
+	// leasedGroups holds the exclusionGroup of each delivery that this claim has leased. If the claim is slow, its own leases
+	// can expire and show up as due on a later page. Without this set, the claim would return such a delivery twice.
+	leasedGroups map[string]bool
 
 	demand         claimDemand
 	poller         *poller
-	unavailableErr error // the failed read that made the claim give back leases that may have been usable
+	unavailableErr error // a read that failed, so the claim has released the leases that it could not check
 
 	lockedDeliveries           *lockedDeliveryTracker
 	expiredLeasesOverClaimSize []deliveryRef // due deliveries with expired leases that exceeded this claim's limit
@@ -145,12 +139,15 @@ func (c *claimOperation) run(ctx context.Context, p *poller) error {
 }
 
 // tolerateUnavailable returns nil if err is an *unavailableError, so that the claim continues with the part of the read
-// that succeeded. It saves that error in c.unavailableErr, and returns any other error unchanged.
+// that succeeded. It returns any other error unchanged.
+//
+// It saves the tolerated error in c.unavailableErr, for the claim to report. It does not save errUndecidedTransaction
+// unless the poller waits for all shards, because a short wait for a shard's commit is normal.
 func (c *claimOperation) tolerateUnavailable(err error) error {
 	if !errors.As(err, new(*unavailableError)) {
 		return err
 	}
-	if c.poller.waitsForAll || !errors.Is(err, errUndecidedTransaction) { // late commits are normal: only the final pass reports one
+	if c.poller.waitsForAll || !errors.Is(err, errUndecidedTransaction) {
 		c.unavailableErr = err
 	}
 	return nil
@@ -160,7 +157,8 @@ func (c *claimOperation) tolerateUnavailable(err error) error {
 func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 	skip := 0
 	if c.lastClaimLostRace.Swap(false) {
-		// Another process won deliveries that the last claim wanted. Start at a random offset to avoid it.
+		// Another process leased deliveries that the last claim had selected. Start at a random offset, so that the two processes
+		// do not keep selecting the same deliveries.
 		skip = c.opts.Limit * mrand.IntN(4)
 	}
 	for emptyPages, size := 0, 0; emptyPages < maxEmptyPagesPerClaim; {
@@ -174,7 +172,8 @@ func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 		if p.numLostToOtherClaims > 0 {
 			c.lastClaimLostRace.Store(true)
 		}
-		if len(c.claimedDeliveries) == before { // this page yielded nothing; enlarge the next page to get past the blocked deliveries sooner
+		// If this page yielded nothing, enlarge the next page to get past the blocked deliveries sooner.
+		if len(c.claimedDeliveries) == before {
 			emptyPages, size = emptyPages+1, min(4*size, maxClaimPageSize)
 		}
 		more := want == maxClaimPageSize && len(c.claimedDeliveries) > before // opts.Limit is larger than one page, so keep reading
@@ -224,7 +223,8 @@ func (c *claimOperation) releaseUnreturnedLeases(ctx context.Context, candidates
 	_ = mongox.RetryWhileOverloaded(ctx, func() error { return c.releaseBlockedDeliveries(ctx, unused, now) })
 }
 
-// collectLeasedDeliveries adds to the claim's result those candidates that the lease write has won and that can run now.
+// collectLeasedDeliveries adds to the claim's result the candidates that this claim has leased and that can run now. It
+// releases the leases of those that must wait.
 func (c *claimOperation) collectLeasedDeliveries(
 	ctx context.Context, p claimPageResult, candidates []storedDelivery, now time.Time, token string, leaseErr error,
 ) (claimPageResult, error) {
@@ -233,8 +233,8 @@ func (c *claimOperation) collectLeasedDeliveries(
 	events := func() (map[string]bson.Raw, error) {
 		return c.queries().readLeasedEvents(ctx, c.poller, candidates)
 	}
-	// Read the events in the background only if the lease write succeeded. After an error, the write may
-	// still be in flight, and an event that is not leased yet can be published again with a new payload.
+	// Read the events concurrently with the check below only if the lease write succeeded. After an error, that write may
+	// still be in flight, so a concurrent read could precede the lease.
 	if leaseErr == nil {
 		events = wait.StartAsync(events)
 	}
@@ -258,7 +258,8 @@ func (c *claimOperation) collectLeasedDeliveries(
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
 		p.isLastPage, p.skippedExpiredLeases = false, true
-	case p.numLostToOtherClaims > 0: // some deliveries were not leased; the cause may be a failed lease write, so return its error, if any
+	// Some candidates were not leased. If the lease write failed, report its error, because other claims may not be the cause.
+	case p.numLostToOtherClaims > 0:
 		err = cmp.Or(err, leaseErr)
 	}
 	return p, err
@@ -318,7 +319,8 @@ type leasedDelivery struct {
 // The kept ones may run. The blocked ones must wait for another delivery with the same handler and key.
 // leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
 func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
-	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeases(candidates)) == 0 { // there was only one lease write and it definitely failed, so nothing was leased
+	// Without expired leases, there was only one lease write. If that write definitely failed, nothing was leased.
+	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeases(candidates)) == 0 {
 		return nil, nil, leaseErr
 	}
 	snapshots, err := c.readKeyQueuesOf(ctx, candidates, token)
@@ -334,7 +336,9 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 	delete(snapshots, "")
 	for _, candidate := range candidates { // preserves the order, earliest due first
 		h := leasedDelivery{storedDelivery: found[candidate.id], stateBeforeClaim: candidate, keyQueueSnapshot: snapshots[candidate.keyQueueName]}
-		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable { // assume that it is leased: a needless release is harmless
+		// The queue could not be read, so it is unknown whether the lease write won this delivery. Assume that it did, and have
+		// the caller release the lease. A release checks the token, so it changes nothing if the assumption is wrong.
+		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable {
 			h.storedDelivery, h.blockedBy = candidate, blockedByUnavailableShard
 			h.leaseToken, h.status = token, statusProcessing
 		}
@@ -378,8 +382,8 @@ func (c *claimOperation) readKeyQueuesOf(ctx context.Context, candidates []store
 	return snapshots, c.tolerateUnavailable(err)
 }
 
-// releaseBlockedDeliveries gives back the leases of deliveries that must wait for another with the same
-// handler and key, or for a shard. It restores each document to its state before the claim.
+// releaseBlockedDeliveries releases the leases of deliveries that must wait for an unavailable shard, or for another
+// delivery with the same handler and key. It restores each document to its state before the claim.
 func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked []leasedDelivery, now time.Time) error {
 	var restores, waits []mongo.WriteModel
 	var keyQueues []string
@@ -392,8 +396,11 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 			change = append(change, kv("$unset", kv("token", ""))...)
 		}
 		restores = append(restores, c.updateOne(h.ref, leasedWithToken(h.leaseToken), append(change, kv("$set", restore)...)))
-		// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes. A requeued delivery stays pending,
-		// because behind a router a claim could miss it while its status changes. filterClaimableDeliveries skips it instead.
+		// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes.
+		//
+		// A requeued delivery stays pending, and filterClaimableDeliveries skips it. Behind a router, a claim reads a queue's
+		// waiting and pending deliveries in separate queries. It could miss the requeued delivery while its status changes, and
+		// run a later one first.
 		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending && h.requeueCount <= 0 {
 			waits = append(waits, c.pendingToWaitingUpdate(h.ref, now))
 			keyQueues = append(keyQueues, h.keyQueueName)

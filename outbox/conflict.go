@@ -18,11 +18,13 @@ import (
 const (
 	// lastingConflictThreshold is how long a transaction conflicts before it logs a warning, and frees its worker if it has one.
 	lastingConflictThreshold = 2 * time.Second
-	// lastingConflictRetryDelay leaves a freed worker time for other work. The limit of runner.LimitPostponements depends on it.
+	// lastingConflictRetryDelay is how long work is postponed after a lasting conflict, so that its worker can do other work.
+	// With a shorter delay, the postponements that runner.LimitPostponements allows might not outlast the locks of an
+	// abandoned transaction.
 	lastingConflictRetryDelay = 5 * time.Second
 
 	maxContendedDelay = 5 * time.Second
-	maxContendedTry   = 250 * time.Millisecond // a longer try has probably spent its time in the callback, without a lock
+	maxContendedTry   = 250 * time.Millisecond // caps a try's estimated lock time; a longer try was probably slow without a lock
 )
 
 func init() {
@@ -52,7 +54,8 @@ type txnRetries struct {
 	hasWarned     bool
 }
 
-// awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if no try must follow.
+// awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if the transaction
+// must not be retried.
 func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Duration) error {
 	delay, now := conflictBackoff(r.tries), r.store.now()
 	r.tries, r.firstFailedAt = r.tries+1, cmp.Or(r.firstFailedAt, now)
@@ -62,8 +65,9 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 		r.store.rateLimitedLog.Warn("outbox: a transaction keeps conflicting; many others write the same key or document, "+
 			"or an abandoned transaction locks it for up to 90 s", "tries", r.tries, "error", cause)
 	}
-	// Only one transaction at a time succeeds on a key, so the delay must grow with their number and their duration. The first tries
-	// are exempt, because the others may wait for another key.
+	// Transactions on one key commit one at a time. If many of them retried after a short delay, most tries would conflict
+	// again. The delay therefore grows with the number of retrying transactions and the duration of a try. The first two
+	// retries are exempt, because the other transactions may be waiting for a different key.
 	if isWriteConflict(cause) && r.tries > 2 {
 		others := r.store.txnsAwaitingRetry.Add(1) - 1
 		defer r.store.txnsAwaitingRetry.Add(-1)
@@ -71,7 +75,8 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 	}
 	if r.holdsWorker && (isWriteConflict(cause) || mongox.IsOverloaded(cause)) {
 		delay = min(delay, lastingConflictThreshold)
-		// A try that the handler's timeout cut short would count as an attempt.
+		// Also postpone the work if the handler's timeout might end the next try, because a timeout would count as a failed
+		// attempt.
 		if deadline, ok := ctx.Deadline(); isLasting || ok && time.Until(deadline) < 2*(delay+took) {
 			return runner.Postpone(lastingConflictRetryDelay, cause)
 		}
@@ -82,7 +87,8 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 	return nil
 }
 
-// withConflictingKeys adds the first keys of entries to a write conflict, because the server does not name the document.
+// withConflictingKeys adds up to five ordering keys of entries to the text of a write conflict, because the server's error
+// does not say which document conflicted. It returns other errors unchanged.
 func withConflictingKeys(err error, entries []encodedMessage) error {
 	const maxKeys = 5
 	var keys []string

@@ -15,9 +15,6 @@ import (
 // original sequence number among the unfinished deliveries of its key, but does not start while a later one
 // is running. The order of the IDs does not matter.
 //
-// On a replica set, Requeue takes up to four round trips for every 100 deliveries. On a sharded cluster, it updates the deliveries of one
-// handler and key one at a time, each with its own round trip.
-//
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
 // the deliveries that were already requeued.
@@ -31,7 +28,8 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 	if err != nil {
 		return 0, err
 	}
-	// A bus may claim a delivery as soon as it is written, so the earlier ones of its key must be written first.
+	// Requeue the deliveries in sequence order. A bus may claim a delivery as soon as it is requeued, so in any other order a
+	// later event could be delivered before an earlier one with the same key.
 	slices.SortStableFunc(found, func(a, b storedDelivery) int { return cmp.Compare(a.sequence, b.sequence) })
 	for batch := range slices.Chunk(found, requeueBatchSize) {
 		n, err := s.requeueBatch(withoutSession(ctx), batch)
@@ -42,7 +40,8 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 	return total, nil
 }
 
-// requeueBatchSize is small because behind a router, each delivery of one key takes a command, and a batch has one timeout.
+// requeueBatchSize is small because a whole batch must finish within the timeout of one command. Behind a router, a batch
+// whose deliveries share a key takes one command per delivery.
 const requeueBatchSize = 100
 
 // applyToDeliveryIDBatches validates all IDs, calls do for each batch that fits in a command, and sums the results.
@@ -90,7 +89,9 @@ func (s *Store) requeueBatch(ctx context.Context, batch []storedDelivery) (int, 
 		)),
 		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "postponed", "failing_since", "stuck_at"}),
 	}
-	steps := make([][]deliveryRef, len(batch)) // step n has the n-th delivery of each queue, because one statement writes in any order
+	// Step n requeues the n-th delivery of each queue. A single statement would update its documents in any order, and a bus
+	// could claim a later delivery while an earlier one is still dead.
+	steps := make([][]deliveryRef, len(batch))
 	countByQueue, handlers := map[string]int{}, map[string]bool{}
 	for _, d := range batch {
 		handlers[d.handlerID] = true
@@ -127,8 +128,6 @@ func fieldIsStringExpr(field string) bson.D { return kv("$eq", bson.A{kv("$type"
 // A discarded delivery is marked completed without running its handler, and its LastError begins with
 // "discarded". Stats and List count it as completed. It is kept, with its event, until completed deliveries
 // are purged, so that publishing the event again does not recreate it.
-//
-// Discard takes one round trip for every 1,000 deliveries.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Discard again with the same IDs, which does not count

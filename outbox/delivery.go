@@ -14,9 +14,6 @@ import (
 
 // Delivery tracks the delivery of one event to one handler. It is plain data: ID and Token are enough to
 // complete, release or retry it, even from another process.
-//
-// Each delivery is a separate document. A publisher's transaction therefore locks no document that a worker writes, so a slow publisher
-// cannot block deliveries. If a key's deliveries shared one document, publishers and workers would wait for each other.
 type Delivery struct {
 	// ID has the form "<handler ID>:<event ID>".
 	ID string
@@ -88,6 +85,9 @@ const (
 )
 
 // storedDelivery is a decoded delivery document. Fields that are missing or have the wrong type are zero.
+//
+// Each delivery is a separate document, so a publisher's transaction locks no document that a worker writes. If a key's
+// deliveries shared one document, a slow publisher would block the workers of that key.
 type storedDelivery struct {
 	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, keyQueueName string
 
@@ -113,12 +113,15 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	if d.attempts > 1 { // on a first attempt, ignore the failure history: Requeue in earlier versions left old values in it
+	// On a first attempt, ignore the failure history. Earlier versions did not clear it in Requeue, so the failures from
+	// before a requeue would count against the delivery again.
+	if d.attempts > 1 {
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.postponements, _ = doc.Lookup("postponed").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
-	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 { // read stuck_at only if an attempt has failed; otherwise it may be left over from before a requeue
+	// Read stuck_at only if an attempt has failed. Otherwise it may be left over from before a requeue.
+	if d.status == statusPending && d.attempts > 0 || d.status == statusProcessing && d.attempts > 1 {
 		d.stuckSince = asTime(doc.Lookup("stuck_at"))
 	}
 	active := doc.Lookup("active_lane").Type != 0
@@ -138,8 +141,9 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	return d
 }
 
-// mayBeRunning reports whether d has an unexpired lease, or had one that Interrupt has revoked. Only Interrupt
-// leaves an attempted delivery pending without a token.
+// mayBeRunning reports whether a handler may still be running for d. That is so if d has an unexpired lease, or if
+// Interrupt has revoked a lease that would not have expired yet. An interrupted delivery is recognizable because only
+// Interrupt leaves an attempted delivery pending without a token.
 func (d storedDelivery) mayBeRunning(now time.Time) bool {
 	interrupted := d.status == statusPending && d.attempts > 0 && d.leaseToken == ""
 	return (d.status == statusProcessing || interrupted) && d.dueAt.After(now)
@@ -175,8 +179,9 @@ func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bs
 	return indexDocsByID(docs), err
 }
 
-// readCommittedEvents is like readEventsByID, but waits for late commits. An event that it omits does not exist.
-// Behind a router it uses a linearizable read, because otherwise a good event could be dead-lettered as missing.
+// readCommittedEvents is like readEventsByID, but an event that it omits does not exist. Behind a router, a delivery can be
+// visible before the shard of its event has committed. The function rereads missing events with a linearizable read, which
+// waits for that commit. Otherwise a valid event would be reported as missing.
 func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	if err := s.requireTopology(ctx); err != nil {
 		return nil, err

@@ -45,7 +45,9 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	case <-ctx.Done():
 		return nil, p, nil, ctx.Err()
 	}
-	reserved, from := scan.beginScan(c.wallClock(), now) // call this before the query, or a delivery that another claim leases during the query would look free
+	// Copy the reserved IDs before the query. Otherwise another claim could lease a delivery and unreserve it during the
+	// query, and this claim would select that delivery from its stale result.
+	reserved, from := scan.beginScan(c.wallClock(), now)
 	size = c.queries().duePageSize(size) + len(reserved)
 	due, err := c.scanDueDeliveries(ctx, scan, from, now, skip, size)
 	if err != nil {
@@ -84,7 +86,8 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 	// Remember the due time at which the next scan can start.
 	switch {
 	case c.demand.firstAttemptsOnly: // this scan skipped retries, so it does not know the earliest due time
-	case err != nil || len(due) <= want || c.poller.skippedShard.Load(): // the scan failed, skipped a shard or reached the end, so the next one starts from the beginning
+	// The scan failed, skipped a shard or reached the end, so the next scan starts from the beginning.
+	case err != nil || len(due) <= want || c.poller.skippedShard.Load():
 		scan.bound.Reset()
 	case skip == 0:
 		scan.bound.Advance(due[0].dueAt)
@@ -114,7 +117,8 @@ func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, lim
 	return due[min(drop, len(due)):min(drop+limit, len(due))], nil
 }
 
-// exclusionGroup names the deliveries of which a claim leases at most one. A delivery without a key forms its own group.
+// exclusionGroup returns the name of d's group. A claim leases at most one delivery from each group. Deliveries with the
+// same handler and key form one group, and a delivery without a key is alone in its group.
 func (d storedDelivery) exclusionGroup() string { return cmp.Or(d.keyQueueName, "\x00"+d.id) }
 
 // filterClaimableDeliveries returns the due deliveries that are worth leasing: at most the earliest one per handler and
@@ -135,8 +139,9 @@ func (c *claimOperation) filterClaimableDeliveries(ctx context.Context, due []st
 			lowest[group] = d
 		}
 	}
-	// A requeued delivery, or one whose lease expired, may have to wait for another with the same key. Omit
-	// it then, or claims would lease and release it over and over. The order is checked again after leasing.
+	// A delivery that was requeued, or whose lease has expired, can be due although it must wait for another one with the same
+	// key. Read its queue, and omit the delivery if it must wait. Otherwise every claim would lease it and release it again.
+	// This check only saves work: the claim checks the order again after leasing.
 	var keyQueuesToCheck []string
 	for _, d := range lowest {
 		if d.keyQueueName != "" && (d.status == statusProcessing || d.requeueCount > 0) {

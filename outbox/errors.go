@@ -60,9 +60,8 @@ func leaseLostError(ids ...string) error {
 	return &mongostore.LeaseLostError{IDs: ids}
 }
 
-// wrapErr is the only function that converts driver errors to errors of this package. It classifies by error
-// code, never by message text. The result wraps the driver's error, so its MongoDB error labels remain
-// visible.
+// wrapErr converts a driver error to an error of this package. It classifies by error code, never by message text. The
+// result wraps the driver's error, because Transaction needs that error's labels to decide whether to retry.
 func wrapErr(op string, err error) error {
 	var mismatch *indexes.MismatchError
 	switch {

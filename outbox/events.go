@@ -76,7 +76,8 @@ func (s *Store) upsertEvents(ctx context.Context, entries []encodedMessage) (han
 	}
 	known, err := s.readStoredEventsAndRejectMismatches(ctx, existing)
 	if matchesExportedSentinelError(err) && len(inserted) > 0 {
-		// Undo the inserts, because the caller might ignore the error and commit.
+		// Delete the events that this call has just inserted. If the caller ignored the error and committed, they would be stored
+		// without deliveries.
 		if _, undoErr := s.events.DeleteMany(ctx, kv("_id", inOperatorCondition(inserted))); undoErr != nil {
 			return nil, undoErr
 		}
@@ -133,9 +134,9 @@ func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw,
 		case field == "":
 			maps.Copy(addressed, setOf(added))
 		case field == "Payload" && len(added) == 0 && !e.rejectPayloadMismatch:
-			// A retried publish may contain a new timestamp, so a different payload is only logged. It is
-			// still an error in strict mode, or if the message adds a handler, which would receive the old
-			// payload.
+			// A retried publish may contain a new timestamp, so a different payload is only logged. It is still an error in strict
+			// mode. It is also an error if the message adds a handler, because that handler would receive the stored payload instead
+			// of the message's.
 			skipped = true
 		default:
 			return invalid(fmt.Sprintf("Message[%d].%s", m.indexInAppendCall, field), sameIDDifferentContentReason(e.id, stored))
@@ -187,7 +188,8 @@ func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage
 		fresh = append(fresh, e)
 	}
 	if len(models) > 0 {
-		// This write conflicts with a concurrent purge, so the events cannot be deleted meanwhile.
+		// This write also makes a concurrent purge of these events conflict. Otherwise the purge could delete an event while this
+		// transaction adds a delivery for it.
 		_, err = s.events.BulkWrite(ctx, models, options.BulkWrite().SetOrdered(s.keepsWriteOrder(len(models))))
 	}
 	return fresh, err

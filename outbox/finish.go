@@ -21,11 +21,9 @@ import (
 // Complete marks deliveries as successfully handled, which makes the next delivery of each key claimable. An
 // expired lease is accepted unless another worker has claimed the delivery.
 //
-// If ctx has an open transaction, Complete joins it, so that the completion commits together with the
-// handler's writes. To keep those writes from committing twice, Complete reports a lost lease for a delivery
-// that was already completed before the transaction.
-//
-// A completed delivery keeps its token, so that a worker that gets no reply from MongoDB can check whether its write was applied.
+// If ctx has an open transaction, Complete joins it, so that the completion commits together with the handler's writes. If
+// the delivery was completed before that transaction, Complete reports a lost lease, so that those writes do not commit
+// twice.
 //
 // Returns a *LeaseLostError listing the deliveries whose leases were lost. Outside a transaction, the other
 // deliveries are still completed; inside one, return the error to abort it. Returns ErrInvalid if a delivery
@@ -96,17 +94,18 @@ type finishRequest struct {
 	delivery    *Delivery
 	finalStatus string // statusCompleted or statusDead
 	errorText   string
-	isExhausted bool        // the handler was not called, so the claim is no attempt
+	isExhausted bool        // the delivery has no attempts left, so the handler was not called and the claim does not count
 	ref         deliveryRef // set by prepareFinishRequests
 }
 
 const (
-	unconfirmedWriteCheckTimeout = 2 * time.Second // after a write gets no clear reply, limits both the time spent resending it and the time spent checking its outcome once ctx is done
+	// unconfirmedWriteCheckTimeout applies after a write whose outcome is unknown. It limits the time spent resending the
+	// write. It also limits the time spent checking the outcome once ctx is done.
+	unconfirmedWriteCheckTimeout = 2 * time.Second
 	maxDeliveriesPerCommand      = 1000
 )
 
-// finishDeliveries completes or dead-letters deliveries. Deliveries with the same handler and key run one at
-// a time, so it also makes the next one in line claimable.
+// finishDeliveries completes or dead-letters deliveries. It also makes the next delivery of each handler and key claimable.
 func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) error {
 	if err := s.prepareFinishRequests(ctx, requests); err != nil {
 		return err
@@ -118,18 +117,20 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 	wasCutShort := false
 	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
 		next := successorRefs(remaining)
-		// Unblock each key's next delivery before finishing the current one. In the other order, a server
-		// crash in between would leave it waiting. It cannot run early, because claims check the order.
+		// Unblock each key's next delivery before finishing the current one. In the other order, a server crash between the two
+		// updates would leave the next delivery waiting with nothing to unblock it. The next delivery cannot run early, because a
+		// claim checks that its predecessor has finished.
 		var matched int64
 		isCutShort, err := retrier.Try(ctx, func(ctx context.Context) (err error) {
 			matched, err = s.updateDeliveriesInSteps(ctx, s.waitingToPendingUpdates(next), s.buildFinishUpdates(remaining))
 			return err
 		})
 		switch {
-		case isCutShort && ctx.Err() == nil: // the lease token makes a resend safe
+		case isCutShort && ctx.Err() == nil: // the command timed out; a resend is safe, because its filter checks the lease token
 			wasCutShort = true
 			continue
-		case try > 0 && mongox.IsNotSent(err), wasCutShort && err != nil && !isOutcomeUnknown(err): // an earlier try's outcome is unknown
+		// This try has failed, but an earlier try may have been applied.
+		case try > 0 && mongox.IsNotSent(err), wasCutShort && err != nil && !isOutcomeUnknown(err):
 			return unknownOutcomeError("finish deliveries", err, ctx.Err())
 		case err != nil && !isOutcomeUnknown(err):
 			return err
@@ -207,8 +208,8 @@ func successorRefs(requests []finishRequest) (refs []deliveryRef) {
 	return refs
 }
 
-// makeClaimsSeeUnblockedDeliveries makes claims find the deliveries that were waiting behind the finished
-// ones. Those keep their old due times, which may be before the time from which claims now search.
+// makeClaimsSeeUnblockedDeliveries lowers the due time from which claims scan. A delivery that was waiting behind a
+// finished one keeps its old due time, so a scan that starts at a later time would miss it.
 func (s *Store) makeClaimsSeeUnblockedDeliveries(requests []finishRequest) {
 	for _, f := range requests {
 		if f.delivery.successorID != "" {
@@ -230,7 +231,8 @@ func (s *Store) buildFinishUpdates(requests []finishRequest) (models []mongo.Wri
 		groups[k] = append(groups[k], f.ref)
 	}
 	for k, refs := range groups {
-		set := kv("status", k.status, "finished_at", s.now()) // the lease token stays in the document, so that this worker can recognize its write if the reply is lost
+		// The lease token stays in the document, so that this worker can recognize its write if the reply is lost.
+		set := kv("status", k.status, "finished_at", s.now())
 		if k.cause != "" {
 			set = append(set, kv("last_error", k.cause)...)
 		}
@@ -259,8 +261,8 @@ func (s *Store) findStillLeasedOrLostDeliveries(ctx context.Context, requests []
 	return stillLeased, lost, err
 }
 
-// unblockDeliveriesAppendedSinceClaim unblocks deliveries that were published while a handler was running for
-// the same key. Finishing a delivery unblocks only a successor that was already known.
+// unblockDeliveriesAppendedSinceClaim unblocks deliveries that were published while a handler was running for the same key.
+// The write that finishes a delivery unblocks only the successor that the claim saw, so a newer one would be left waiting.
 func (s *Store) unblockDeliveriesAppendedSinceClaim(ctx context.Context, requests []finishRequest) {
 	keyQueues := make(map[string]bool)
 	for _, f := range requests {
@@ -302,9 +304,9 @@ func (s *Store) completeInTxn(ctx context.Context, requests []finishRequest) err
 	if txn := txnAttemptFromContext(ctx, s); txn != nil {
 		for _, f := range requests {
 			txn.handlersToWakeAfterCommit[f.delivery.Handler] = true
-			// Record the key, so that its next delivery is unblocked again after the commit. The unblocking
-			// above is visible at once, but this completion is not. A claim in between would find the next
-			// delivery out of order, and set it back to waiting.
+			// Record the queue, so that its next delivery is unblocked again after the commit. Other workers see that delivery as
+			// pending at once, but see this completion only after the commit. A claim in between would find an unfinished
+			// predecessor, and set the next delivery back to waiting.
 			if f.delivery.keyQueueName != "" {
 				txn.keyQueuesWithCompletedDelivery[f.delivery.keyQueueName] = true
 			}
@@ -350,5 +352,7 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	if err != nil {
 		return err
 	}
-	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)}) // unblock the key's next delivery; use both the stored queue name and one built from handler and key, because either may be damaged
+	// Unblock the key's next delivery. Use both the stored queue name and one built from handler and key, because either may
+	// be damaged.
+	return s.unblockStalledKeyQueues(ctx, []string{d.keyQueueName, keyQueueName(d.handlerID, d.orderingKey)})
 }

@@ -23,8 +23,8 @@ const (
 
 	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
 
-	// A full claim of at least this many deliveries shows that the server is the bottleneck. If the handlers were the
-	// bottleneck, the bus would claim fewer at a time.
+	// A claim that reaches its limit with at least this many deliveries shows that the bus is falling behind because of the
+	// server. If the handlers were the bottleneck, the bus would ask for fewer deliveries at a time.
 	minClaimSizeOfBacklog = 100
 )
 
@@ -62,7 +62,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	done := make(chan struct{})
 	defer close(done)
 	sub.mu.Lock()
-	var copies []*Delivery // a worker may be using the originals concurrently
+	var copies []*Delivery // renew copies, because a worker may be using the originals concurrently
 	original := make(map[*Delivery]*Delivery)
 	for _, d := range held {
 		if !sub.deliveriesInTxn[d] {
@@ -127,7 +127,7 @@ func (sub *subscription) Describe(d *Delivery) runner.Item {
 		item.Crashes = 1 // an earlier attempt stored no result, so assume that it crashed the process
 	}
 	if sub.retryPolicy.Exhausted(d.handlerCallCount, d.consecutiveCrashes) {
-		item.Crashes = 0 // the handler will not run, so other work need not pause
+		item.Crashes = 0 // Work dead-letters the delivery without calling the handler, so the runner need not isolate it
 	}
 	return item
 }
@@ -143,10 +143,10 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 		return
 	}
 	if err := sub.recordHandlerCallStart(job.Context(), d); err != nil {
-		if !job.Lost() { // otherwise the release reports the loss
+		if !job.Lost() { // if the job is lost, releaseCanceledDelivery reports the loss
 			sub.bus.reportLeaseLost(d, err)
 		}
-		sub.releaseCanceledDelivery(job, d) // the write may have counted the attempt
+		sub.releaseCanceledDelivery(job, d) // the failed write may have been applied, so undo its counts
 		return
 	}
 	start := time.Now()
@@ -186,14 +186,15 @@ func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery
 	return mongox.RetryTransient(ctx, sub.runner.RetryPeriod(), func() error { return sub.bus.store.updateLeasedDelivery(detached, d, start) })
 }
 
-// callHandler calls the handler. A transactional handler runs in a transaction that also completes the
-// delivery. fromHandler is true if err is the handler's own error. Such an error says nothing about this
-// delivery's lease, even if it is ErrLeaseLost.
+// callHandler calls the handler. A transactional handler runs in a transaction that also completes the delivery.
+// fromHandler is true if err is the handler's own error. A handler can return ErrLeaseLost for some other lease, which the
+// caller must not mistake for the loss of this delivery's lease.
 func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler bool, err error) {
 	ctx := job.Context()
 	markLongRunning := func(ctx context.Context, since time.Time) error { return sub.bus.store.markLongRunning(ctx, d, since) }
 	if sub.opts.Transactional {
-		markLongRunning = nil // marking writes to the delivery document, and would cause a write conflict in the handler's transaction
+		// markLongRunning writes to the delivery, which would cause a write conflict in the handler's transaction.
+		markLongRunning = nil
 		defer sub.resumeLeaseRenewal(d)
 		if err := sub.suspendLeaseRenewal(ctx, d); err != nil {
 			return false, err
@@ -217,8 +218,9 @@ func (sub *subscription) callHandler(job *runner.Job, d *Delivery) (fromHandler 
 	return sub.callInTransaction(ctx, d, handler)
 }
 
-// callInTransaction implements callHandler for a transactional handler. Once the handler has succeeded in time, an outage postpones the
-// delivery. A failed attempt could dead-letter it, although the handler has done nothing wrong.
+// callInTransaction implements callHandler for a transactional handler. If the handler has succeeded within its timeout,
+// but an outage prevents the commit, the delivery is postponed. Counting that as a failed attempt could dead-letter a
+// delivery whose handler never failed.
 func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, handler func(context.Context) error) (bool, error) {
 	var fromHandler, hasSucceeded bool
 	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
@@ -228,7 +230,7 @@ func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, han
 			return err
 		}
 		isInTime := ctx.Err() == nil
-		err = sub.bus.store.Complete(ctx, d) // fails for good if the handler has ignored an error that aborted the transaction
+		err = sub.bus.store.Complete(ctx, d) // fails permanently if the handler has ignored an error that aborted the transaction
 		hasSucceeded = hasSucceeded || isInTime && (err == nil || mongox.IsTransient(err))
 		return err
 	})
@@ -291,7 +293,10 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 		d.failingSince = now
 	}
 	crashes, cause := 0, runner.LimitPostponements(&d.postponements, cause)
-	if runner.IsPostponed(cause) { // keep the crashes, because the lock may be that of this delivery's crashed transaction
+	// A postponed call is not an attempt, so take it out of both counts. Do not reset the count of earlier crashes. If this
+	// delivery crashes the process, its abandoned transaction holds the locks that postpone the next call. A reset would then
+	// keep the count from ever reaching the limit.
+	if runner.IsPostponed(cause) {
 		d.handlerCallCount, crashes = d.handlerCallCount-1, d.consecutiveCrashes-1
 	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
 		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
@@ -300,7 +305,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	defer job.Done()
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt-d.postponements, cause)
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
-	var postponed any = "$$REMOVE" // the Requeue of an earlier release leaves the old count
+	var postponed any = "$$REMOVE" // remove a stale count, which Requeue in earlier versions did not clear
 	if d.postponements > 0 {
 		postponed = int64(d.postponements)
 	}
@@ -315,23 +320,25 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	sub.bus.notifyObserver("retried", d, took, cause)
 }
 
-// releaseCanceledDelivery ends the lease of a delivery whose handler was canceled, for example by a shutdown.
-// The attempt does not count. Nothing changes if another worker has already claimed the delivery.
+// releaseCanceledDelivery ends the lease of a delivery whose handler was canceled, for example by a shutdown. The attempt
+// does not count. Nothing changes if another worker has already claimed the delivery. If the write fails, the lease simply
+// expires.
 func (sub *subscription) releaseCanceledDelivery(job *runner.Job, d *Delivery) {
 	defer job.DoneButDue()
-	var period time.Duration // a shutdown does not wait for an unavailable server
+	var period time.Duration // zero means no retries during an outage, which would delay a shutdown
 	if job.Lost() {
 		period = sub.runner.RetryPeriod()
 		sub.bus.reportLeaseLost(d, mongostore.ErrLeaseLost)
 	}
 	restore := append(fieldsToUndoClaim(), kv("runs", int64(d.handlerCallCount-1), "deaths", int64(d.consecutiveCrashes-1))...)
-	_ = retryOutcomeWrite(job.CleanupContext(), period, leaseReleaseTimeout, func(ctx context.Context) error { // or else the lease expires
+	_ = retryOutcomeWrite(job.CleanupContext(), period, leaseReleaseTimeout, func(ctx context.Context) error {
 		_, err := sub.bus.store.writePendingStatus(ctx, []heldLease{{d, d.ref}}, restore)
 		return err
 	})
 }
 
-// retryOutcomeWrite repeats a write that ends leases, as mongox.RetryTransient does. The timeout applies to each try.
+// retryOutcomeWrite calls write, which ends leases, and repeats it after transient errors for the given period (see
+// mongox.RetryTransient). The timeout applies to each try.
 func retryOutcomeWrite(ctx context.Context, period, timeout time.Duration, write func(context.Context) error) error {
 	return mongox.RetryTransient(ctx, period, func() error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)

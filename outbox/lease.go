@@ -15,15 +15,12 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a
-// lease. An expired lease is also renewed, unless another worker has since claimed this delivery or any other
-// with the same handler and key. Clocks may differ, so the lease counts as expired if d.Until is less than a
-// quarter of the given duration away.
+// Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a lease. An
+// expired lease is also renewed, unless another worker has since claimed this delivery or any other with the same handler
+// and key. See docs/outbox-reference.md#leases.
 //
-// Extend normally takes two round trips.
-//
-// Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the
-// duration is not positive or exceeds one year, or ctx has an open transaction.
+// Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the duration is
+// not positive or exceeds one year, or ctx has an open transaction.
 func (s *Store) Extend(ctx context.Context, d *Delivery, by time.Duration) error {
 	ctx, err := s.validateDeliveryAndStripSession(ctx, d)
 	if err != nil {
@@ -54,8 +51,9 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is not a
-// field of its own, because earlier versions replace only the token when they claim, and would leave that field stale.
+// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is part of
+// the token because earlier versions of this package write only the token when they claim. A separate field would keep the
+// time of an older claim.
 func newLeaseToken(claimedAt time.Time) string {
 	return rand.Text() + "." + strconv.FormatInt(claimedAt.UnixMilli(), 10)
 }
@@ -135,9 +133,9 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 	if err != nil {
 		return nil, err
 	}
-	// Deliveries with the same handler and key must not run at once. If a lease has expired, another worker
-	// may have started such a delivery, and then the expired lease counts as lost. Also check leases that are
-	// about to expire, because the other worker's clock may be ahead.
+	// Deliveries with the same handler and key must not run at once. While this lease was expired, another worker may have
+	// started another delivery of the same queue. Read the queue to find out, and treat this lease as lost if so. Also check
+	// leases that are about to expire, because the other worker's clock may be ahead.
 	var keyQueuesToCheck []string
 	for _, d := range ds {
 		if keyQueue := current[d.ID].keyQueueName; keyQueue != "" && d.Until.Before(s.now().Add(by/4)) {
@@ -236,7 +234,8 @@ func (s *Store) returnAllToPending(ctx context.Context, ds []*Delivery, set bson
 		doc := current[d.ID]
 		held := doc.leaseToken == d.Token && doc.status == statusProcessing
 		switch {
-		case doc.leaseToken == d.Token && doc.status == statusPending: // the write was applied, and the delivery has not been claimed since
+		// The write was applied, and the delivery has not been claimed since.
+		case doc.leaseToken == d.Token && doc.status == statusPending:
 		case held && rejected:
 			return nil, err
 		case held && err != nil:

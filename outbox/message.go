@@ -159,7 +159,8 @@ func (e encodedMessage) firstFieldDifferingFromEvent(event bson.Raw) (field stri
 	return ""
 }
 
-// payloadOf returns the payload of an event document with the field names of this version of Go.
+// payloadOf returns the payload of an event document, with each struct field under the JSON name that this version of Go
+// uses. Otherwise the same payload, encoded by two versions of Go, could count as a different payload.
 func (e encodedMessage) payloadOf(event bson.Raw) string {
 	return string(codec.ToCurrentForm([]byte(rawbson.String(event.Lookup("payload"))), e.payloadType))
 }
@@ -228,7 +229,7 @@ func validateText(field, s string, minLen, maxLen int) error {
 	return nil
 }
 
-// encodeJSON returns v as compact JSON without HTML escaping. It rejects values that do not round-trip.
+// encodeJSON returns v as compact JSON without HTML escaping. It rejects a value that could not be decoded again unchanged.
 func encodeJSON(v any) (string, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)

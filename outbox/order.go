@@ -76,11 +76,12 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 	return reason
 }
 
-// hasCompetingLease reports whether another delivery with the same handler and key may be running, so that
-// the given delivery must not run. Normally only earlier deliveries count. If the given delivery is a
-// requeued dead letter, later ones count too, because they were free to start while it was dead. That includes a lease that
-// its claim will give back. The claim times in the tokens cannot rule it out, because giving a lease back restores the older
-// token.
+// hasCompetingLease reports whether another delivery with the same handler and key may be running, so that own must not
+// run. Normally only earlier deliveries count. If own is a requeued dead letter, later ones count too, because they were
+// free to start while own was dead.
+//
+// The result is also true if the other lease belongs to a claim that is about to release it. Comparing the claim times in
+// the two tokens cannot exclude that case, because a release restores the delivery's older token.
 func (v *keyQueueSnapshot) hasCompetingLease(own storedDelivery, now time.Time) bool {
 	return slices.ContainsFunc(v.pendingOrLeased, func(d storedDelivery) bool {
 		return d.id != own.id && d.mayBeRunning(now) && (d.sequence < own.sequence || own.requeueCount > 0)

@@ -31,9 +31,9 @@ import (
 func (s *Store) rereadDeliveries(ctx context.Context, refs []deliveryRef, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
 	if writeErr != nil {
-		// A failed write may still have been applied. Read with majority read concern, to see only data that
-		// survives a failover. First send a no-op write, which waits for earlier writes to replicate on the
-		// shards of these deliveries.
+		// A failed write may still have been applied, but not yet replicated. Read with majority read concern, to see only data
+		// that survives a failover. That read could miss the write, so first send a no-op majority write, which returns once all
+		// earlier writes on the same shards have replicated.
 		from = s.deliveriesWithMajorityRead
 		filters := mapSlice(refs, func(ref deliveryRef) bson.D { return s.filterByID(ref.id, ref, nil) })
 		if _, err := s.updateDeliveries(ctx, s.routing().Barrier(filters)...); err != nil {
@@ -135,8 +135,9 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 	}
 }
 
-// mayWaitAgainForConnection reports whether to repeat a commit that timed out before it was sent. The first timeout is
-// too short for a client that is busy or reconnecting. Each timeout doubles txn.commitTimeout, which ends the repeats.
+// mayWaitAgainForConnection reports whether to repeat a commit that timed out while it was waiting for a connection. The
+// first timeout can be as short as 1 s, so without a repeat a busy or reconnecting client would fail the whole transaction.
+// Each timeout doubles txn.commitTimeout, and the repeats end once it exceeds twice maxFirstCommitTimeout.
 func (txn *txnAttempt) mayWaitAgainForConnection(ctx context.Context, err error) bool {
 	return mongox.IsNotSent(err) && mongo.IsTimeout(err) &&
 		ctx.Err() == nil && !txn.retriesDisabled && txn.commitTimeout <= 2*maxFirstCommitTimeout
@@ -170,9 +171,10 @@ func isCommitOutcomeUnknown(err error) bool {
 		isOutcomeUnknown(err) || mongox.IsNotSent(err) || mongox.HasCode(err, mongox.CodeNoSuchTransaction)
 }
 
-// isConfirmedAbort reports whether the server confirmed that the transaction was aborted. The error must have
-// both the label TransientTransactionError and a server error code. The label alone is not enough, because
-// the driver also sets it when it fails to resend an unanswered commit. A shed commit may be such a resend too.
+// isConfirmedAbort reports whether the server confirmed that the transaction was aborted, so that it is safe to run it
+// again. The error must have both the label TransientTransactionError and a server error code. The driver also sets that
+// label when it fails to resend an unanswered commit, and running such a transaction again could commit it twice. An
+// overload error proves nothing either, because the server may have rejected the resend of a commit that it had applied.
 func isConfirmedAbort(err error) bool {
 	var cmdErr mongo.CommandError
 	return errors.As(err, &cmdErr) && cmdErr.Code != 0 && cmdErr.HasErrorLabel(labelTransientTxnError) && !mongox.IsOverloaded(err)
@@ -209,8 +211,8 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 //   - If the abort succeeds and err is a network error, either client may have caused it. The transaction
 //     runs up to maxNetworkRetries times in a row.
 //
-// On a mongos, every transient error is retried. An overload is retried on any server. A command that was cut short
-// by its own timeout counts as a network error.
+// On a mongos, every transient error is retried. An overload is retried on any server. isCutShort means that one of the
+// library's commands has timed out, which counts as a network error.
 func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error, isCutShort bool) bool {
 	transient, fromServer := classifyTransientError(err)
 	if isCutShort {
@@ -219,7 +221,9 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
-	case !txn.session.TransactionRunning(): // the callback committed or aborted the transaction itself; retry only after an abort, to avoid committing twice
+	// The callback has committed or aborted the transaction itself. Retry only after an abort, or the writes would commit
+	// twice. The driver returns ErrAbortTwice only in that case.
+	case !txn.session.TransactionRunning():
 		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
 	case txn.store.routing().IsSharded(), mongox.IsOverloaded(err), ctx.Err() != nil:
 		return true
@@ -249,7 +253,8 @@ func classifyTransientError(err error) (transient, fromServer bool) {
 	walkErrors(err, func(err error) {
 		if isTransientError(err) {
 			transient = true
-			// NoSuchTransaction can result from the network reordering a transaction's commands.
+			// NoSuchTransaction counts as a network failure, because the server also returns it if a transaction's commands arrive
+			// out of order.
 			fromServer = fromServer && !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err) && !mongox.HasCode(err, mongox.CodeNoSuchTransaction)
 		}
 	})

@@ -16,7 +16,7 @@ type poller struct {
 	store        *Store
 	waitsForAll  bool        // fail instead of skipping a shard that does not answer
 	skippedShard atomic.Bool // a query skipped a shard that did not answer
-	omittedWork  atomic.Bool // a due delivery was left out, because it waits for a late commit
+	omittedWork  atomic.Bool // a due delivery was left out, because a shard has not finished committing a transaction
 }
 
 func (s *Store) newPoller(waitsForAll bool) *poller {

@@ -15,21 +15,22 @@ import (
 
 // PublishOptions holds the metadata that Publish stores with each payload.
 type PublishOptions struct {
-	// ID uniquely identifies the event; Publish generates one if it is empty. An event whose ID is already
-	// stored is not stored again, and must have the same type and Key. See Store.Append for when its payload
-	// may differ.
+	// ID uniquely identifies the event; Publish generates one if it is empty. Set it so that a retried request does not
+	// publish a second event. An event whose ID is already stored is not stored again, and must have the same type and Key.
+	// See Store.Append for when its payload may differ.
 	ID string
 	// Key is the ordering key: each handler receives events with the same key in commit order. Events with an
 	// empty Key are unordered.
 	Key string
 	// Headers are stored as JSON.
 	Headers map[string]any
-	// NotBefore is the earliest delivery time. Zero means now.
+	// NotBefore is the earliest delivery time. Later events with the same key wait for this one. Zero means now.
 	NotBefore time.Time
 }
 
-// Publish appends one event per payload, addressed to all handlers subscribed to its type, in the transaction
-// that ctx carries. The events are sequenced within the key in argument order.
+// Publish stores one event per payload in the transaction that ctx carries; see Store.Transaction. Each event goes to all
+// handlers that are subscribed to its type on this Bus. Events with a key are delivered in argument order. If Publish
+// fails, return its error from the transaction's callback.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid if a
 // payload's type has no subscriber, opts.ID is set for more than one payload, or a payload is nil or cannot
@@ -62,26 +63,19 @@ func (b *Bus) subscribersOf(typ string) []string {
 	return b.handlerIDsByEventType[typ]
 }
 
-// Forward returns an Outbox handler for a mongostore.Relay. The handler publishes on this bus each event that
-// an execution emitted (an OutboxEntry). The event ID is the entry's ID, so a redelivered entry is stored
-// only once. The key is the execution ID, so handlers receive an execution's events in commit order. The
-// headers are the entry's propagated metadata (see mongostore.Config.Carry).
+// Forward returns an Outbox handler for a mongostore.Relay. The handler publishes on this bus each event that an execution
+// has emitted (an OutboxEntry). The event ID is the entry's ID, so a redelivered entry is stored only once. The key is the
+// execution ID, so subscribers receive an execution's events in commit order. The headers are the entry's propagated
+// metadata (see mongostore.Config.Carry).
 //
-// typ returns the event type for an entry. If it returns "", the entry is acknowledged without being
-// published. Forward ignores OutboxEntry.TargetID, which addresses an event to another execution. To deliver
-// such events, write a handler that sends them to their target and calls this handler for the rest.
+// typ returns the event type for an entry. If it returns "", the entry is acknowledged without being published. Forward
+// ignores OutboxEntry.TargetID, which addresses an event to another execution. To deliver such events, write a handler that
+// sends them to their target and calls this handler for the rest.
 //
-// The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its
-// type, key or payload differs from that of a stored event with the same ID, regardless of
-// Config.StrictAppend. After 2 s of write conflicts, it returns an error that frees the relay's worker. The relay
-// retries the entry 5 s later, and Stuck lists the entry meanwhile. The same applies to load shedding, and happens earlier
-// if ctx's deadline is near. The first 20 such postponements of an entry do not count toward MaxAttempts. Each later one is a
-// failed attempt with a backoff of at least 5 s.
+// The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its type, key or
+// payload differs from that of a stored event with the same ID, regardless of Config.StrictAppend.
 //
-// Write conflicts use up part of RelayConfig.HandlerTimeout, and a timeout is a failed attempt.
-//
-// After a restore from a backup without Store.AfterRestore, a new event can get the ID of an event that was already forwarded. If the two
-// payloads differ, the relay dead-letters the new event instead of dropping it as a duplicate.
+// See docs/outbox-reference.md#forwarding-events-from-executions.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {
@@ -101,7 +95,8 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		for name, text := range e.Carried() {
 			m.Headers[name] = text
 		}
-		// The relay always resends the same payload, so a different payload means that two events share an ID.
+		// The relay always resends an entry with the same payload. A different payload therefore means that two events share an
+		// ID, and without strict mode the second event would be dropped as a duplicate.
 		strict := appendOptions{isStrict: true}
 		err := b.store.joinOrTransact(ctx, txnRetries{store: b.store, holdsWorker: true}, func(ctx context.Context) error {
 			return b.store.appendMessages(ctx, []Message{m}, strict)

@@ -153,7 +153,8 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 // deleteUnusedSequenceCounters deletes the sequence counters of keys that have no deliveries left. It does
 // not retry after a conflict, which means that a publisher is using one of the counters again.
 //
-// The check and the deletion share a transaction, so that no sequence number of a stored delivery is reused.
+// The check and the deletion share a transaction. Otherwise a publisher could store a delivery between the two, and the
+// deletion would restart that key's sequence numbers while the delivery still exists.
 func (s *Store) deleteUnusedSequenceCounters(ctx context.Context, keys map[string]bool) {
 	delete(keys, "")
 	if len(keys) == 0 {

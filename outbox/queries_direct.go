@@ -29,8 +29,9 @@ func (q directQueries) fillKeyQueues(ctx context.Context, names []string, snapsh
 	return q.runKeyQueueCommands(ctx, q.deliveries, keyQueueCommands(names), snapshots)
 }
 
-// readLeasedKeyQueues halves its read whenever the server cannot provide the snapshot. If minSnapshotHistoryWindowInSeconds
-// is 0, a snapshot can last only milliseconds, so a long read would fail each time. It retries a single queue until the timeout.
+// readLeasedKeyQueues reads the queues from one snapshot of the server. If the server cannot provide that snapshot, the
+// function reads each half of the queues separately. With minSnapshotHistoryWindowInSeconds set to 0, a snapshot can last
+// only milliseconds, so repeating the same long read would fail every time. A single queue is retried until the timeout.
 func (q directQueries) readLeasedKeyQueues(
 	ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D,
 ) (map[string]*keyQueueSnapshot, error) {
@@ -49,11 +50,12 @@ func (q directQueries) readLeasedKeyQueues(
 	return snapshots, err
 }
 
-// readKeyQueuesAtOneTime reads a queue's waiting and active deliveries with the read concern snapshot. A local read would miss
-// a delivery that changes from pending to waiting in between, and a later delivery would run ahead of it.
+// readKeyQueuesAtOneTime reads a queue's waiting and active deliveries with the read concern snapshot. A local read scans
+// the waiting deliveries first and the active ones afterwards. It would miss a delivery that changes from pending to
+// waiting between those scans, and a later delivery would run ahead of the missed one.
 //
-// The server's snapshot has only majority-committed writes. If it lacks one of the claim's own leases, as it can after a failed
-// write or an election, the claim does not use that lease.
+// A snapshot has only majority-committed writes. After a failed write or an election, it can therefore lack a lease that
+// this claim has just taken. The claim then does not return that delivery.
 func (q directQueries) readKeyQueuesAtOneTime(
 	ctx context.Context, keyed []storedDelivery, unkeyed bson.D,
 ) (map[string]*keyQueueSnapshot, error) {

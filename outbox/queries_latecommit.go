@@ -27,16 +27,19 @@ import (
 // shard. The methods in this file keep such a transaction from delaying other deliveries.
 
 const (
-	lateCommitWait           = 250 * time.Millisecond // a claim waits twice this long for a late commit
+	lateCommitWait           = 250 * time.Millisecond // a claim waits about twice this long for a late commit; see awaitLateCommit
 	exhaustiveLateCommitWait = 2 * time.Second        // replaces lateCommitWait if there is no other work
 	lateCommitSkipPeriod     = 5 * time.Second        // how long claims skip a delivery after that wait has timed out
 )
 
 var errUndecidedTransaction = errors.New("a delivery waits for a transaction that a shard has not finished committing")
 
-// awaitLateCommit calls read, which waits for late commits. It returns errUndecidedTransaction if read is blocked rather
-// than just slow. To tell the two apart, it calls control, which is the same query without the wait. The time limit for
-// read starts when control has returned, and is extended by the time that control took.
+// awaitLateCommit calls read, a query that waits for late commits. If an undecided transaction blocks read, awaitLateCommit
+// cancels it and returns errUndecidedTransaction.
+//
+// A fixed timeout would mistake a slow server for such a transaction. So if read has not returned after the timeout,
+// awaitLateCommit calls control, the same query without the wait. Once control has succeeded, read gets the timeout again,
+// plus the time that control took.
 func awaitLateCommit(ctx context.Context, p *poller, read, control func(context.Context) error) error {
 	timeout := lateCommitWait
 	if p.waitsForAll {
@@ -106,9 +109,12 @@ func (q *routerQueries) confirmMissingEvents(ctx context.Context, ids []string, 
 	return err
 }
 
-// readLeasedKeyQueues first waits for late commits of each delivery's predecessor, and then reads the queues without
-// waiting. A read that waits is also blocked by an uncommitted index entry next to its range. In the nearly empty indexes
-// of the queues, one such entry would block the reads of all queues.
+// readLeasedKeyQueues works in two steps. It first waits for any late commit of each delivery's predecessor. It then reads
+// the queues with queries that do not wait.
+//
+// The queries of the queues must not wait, because a waiting read is also blocked by an uncommitted index entry next to the
+// range that it scans. The indexes on the queue names are nearly empty, so one undecided transaction would block the reads
+// of all queues.
 func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
 	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	if unkeyed != nil {
@@ -137,10 +143,15 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 	return snapshots, nil
 }
 
-// isPreviousUnfinished reports whether the delivery just before d in its queue is unfinished. Only a key's counter serializes its
-// publishers, and the counter may be on another shard, so d can become visible before its predecessor. The read therefore waits for
-// any late commit between the two. If the predecessor was claimed, its claim has made the same check. An even earlier delivery is
-// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues looks for that delivery.
+// isPreviousUnfinished reports whether the delivery just before d in its queue is unfinished.
+//
+// The read waits for late commits. A key's publishers take turns only at its counter, which may be on another shard than
+// its deliveries. So event 2 can become visible while the shard of the deliveries is still committing event 1, and a plain
+// read would let event 2 run first.
+//
+// One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can be
+// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues covers
+// those cases.
 func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d storedDelivery) (bool, error) {
 	if d.sequence <= 1 {
 		return false, nil

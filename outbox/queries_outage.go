@@ -18,13 +18,15 @@ const (
 	outagePostponement = 5 * time.Second // delay for deliveries whose events are unavailable, if they fill half a page
 )
 
-// unavailableError reports that part of a read failed. A claim gives back only the leases that depend on that part.
+// unavailableError reports that part of a read failed, for example because a shard is down. A claim releases only the
+// leases that depend on that part.
 type unavailableError struct{ cause error }
 
 func (e *unavailableError) Error() string { return e.cause.Error() }
 func (e *unavailableError) Unwrap() error { return e.cause }
 
-// duePageSize enlarges the page while a shard is down. Every poll then lasts until its timeout, so fewer polls are better.
+// duePageSize enlarges the page while a shard is down. Each query then waits for that shard until its timeout, so small
+// pages would slow down delivery on the healthy shards.
 func (q *routerQueries) duePageSize(size int) int {
 	if q.routing().IsDegraded() || q.eventRouting.IsDegraded() {
 		return max(size, outagePageSize)
@@ -32,8 +34,11 @@ func (q *routerQueries) duePageSize(size int) int {
 	return size
 }
 
-// omitUnavailable sends no command while all shards answer. If postpone is set and many events are unavailable, it moves
-// the due time of their deliveries into the future. Otherwise they could fill every page and hide the other deliveries.
+// omitUnavailable removes from due the deliveries whose events are on a shard that does not answer, and those that wait for
+// a late commit. It sends no command while all shards answer.
+//
+// If postpone is set and many events are unavailable, it also moves the due time of their deliveries into the future.
+// Otherwise those deliveries could fill every page, and claims would never reach the deliveries that can run.
 func (q *routerQueries) omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error) {
 	due = q.omitAwaitingCommit(p, due)
 	if len(due) == 0 || !p.skippedShard.Load() && !q.eventRouting.IsDegraded() {

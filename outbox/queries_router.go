@@ -24,8 +24,8 @@ type routerQueries struct {
 	awaitingCommit expiringSet      // IDs of deliveries whose checks an undecided transaction has blocked
 }
 
-// locate first looks for the deliveries with the given lease tokens, skipping shards that do not answer. It looks for the
-// remaining IDs with a query that needs every shard.
+// locate first queries for the deliveries that have a token in tokens, and skips shards that do not answer. A worker can
+// therefore finish its delivery while another shard is down. The query for the remaining IDs needs every shard.
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
 	fields, holders := kv(shardKeyField, 1, "token", 1), make(map[string]deliveryRef, len(tokens))
 	addHolders := func(docs []bson.Raw) {
@@ -49,7 +49,8 @@ func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[str
 	return slices.AppendSeq(others, maps.Values(holders)), err
 }
 
-// fillKeyQueues reads the waiting deliveries first, so that it sees one that becomes pending meanwhile.
+// fillKeyQueues reads the waiting deliveries before the active ones. In the other order, both queries would miss a delivery
+// that changes from waiting to pending between them.
 func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
 	waiting, err := q.findFirstWaiting(ctx, names)
 	if err != nil {
@@ -113,7 +114,8 @@ func (q *routerQueries) readEarliestDue(ctx context.Context, p *poller, handlers
 	})
 }
 
-// readWaitingKeyQueues reads a page of deliveries, not of queues. The next page skips the rest of the last queue.
+// readWaitingKeyQueues reads a page of waiting deliveries, and returns the names of their queues. A page can end in the
+// middle of a queue. That loses nothing, because only the name is needed, and the next page starts after that name.
 func (q *routerQueries) readWaitingKeyQueues(ctx context.Context, p *poller, after string) (names []string, more bool, err error) {
 	docs, err := p.findDeliveries(ctx, sharding.Poll{
 		Filter: kv("waiting_lane", kv("$gt", after)), Sort: kv("waiting_lane", 1), Fields: kv("_id", 0, "waiting_lane", 1), Limit: stallRepairPageSize,

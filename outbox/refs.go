@@ -48,7 +48,7 @@ func (r deliveryRef) hasSameKey(other deliveryRef) bool { return reflect.DeepEqu
 
 func refID(r deliveryRef) string { return r.id }
 
-// heldLease is a delivery from the caller, with the reference of its document.
+// heldLease pairs a Delivery that the caller has passed in with the reference of its document.
 type heldLease struct {
 	*Delivery
 	at deliveryRef
@@ -151,6 +151,8 @@ func dropDuplicateIDs(docs []bson.Raw, refs []deliveryRef) []bson.Raw {
 func splitRefs(refs []deliveryRef) [][]deliveryRef {
 	return mongox.SplitBatches(refs, func(r deliveryRef) int {
 		key, _ := r.key.(string)
-		return max(len(r.id), len(key)) + bsonStringOverheadBytes // max is enough: a command can hold twice the batch limit
+		// The filter holds both the ID and the key. Counting only the longer one is safe, because a command can hold more than
+		// twice the size of a batch.
+		return max(len(r.id), len(key)) + bsonStringOverheadBytes
 	})
 }

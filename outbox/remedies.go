@@ -40,11 +40,9 @@ func (s *Store) retryBatchNow(ctx context.Context, refs []deliveryRef) (int, err
 // Interrupt revokes the unexpired leases of deliveries, and returns how many it revoked. It is the remedy for a
 // hung handler. IDs of other deliveries, and unknown IDs, are ignored.
 //
-// The holder's Extend, Complete, Retry, Release and Bury return ErrLeaseLost, and a Bus cancels the handler's ctx at
-// its next renewal. The attempt counts as failed, with the LastError "interrupted by an operator". The delivery
-// becomes pending, and is due when the lease would have expired, so a handler that respects its ctx does not
-// overlap with the retry. One that ignores its ctx keeps its worker until it returns. A transactional handler's
-// lease is not renewed, so it runs until SubscribeOptions.Timeout at most; its writes are rolled back.
+// The lease holder's Extend, Complete, Retry, Release and Bury return ErrLeaseLost, and a Bus cancels the handler's ctx at
+// its next renewal. The attempt counts as failed. The delivery is retried when the lease would have expired, so a handler
+// that respects its ctx does not overlap with the retry. See docs/outbox-reference.md#slow-handlers.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Interrupt again with the same IDs, which does not count
@@ -53,11 +51,14 @@ func (s *Store) Interrupt(ctx context.Context, deliveryIDs ...string) (int, erro
 	return s.applyToDeliveryIDBatches(ctx, "interrupt", deliveryIDs, s.interruptBatch)
 }
 
-// interruptBatch writes the same fields as a bus does after a failed attempt, so that the next claim does not assume a
-// crash. It also removes the token. Otherwise the lease holder would mistake the pending status for its own write.
+// interruptBatch makes leased deliveries pending. It stores the same fields as a bus does after a failed attempt. Without
+// them, the next claim would count the interrupted attempt as a crash.
+//
+// It also removes the lease token. Otherwise the lease holder's Retry or Release would find its own token on a pending
+// delivery, and report success instead of ErrLeaseLost.
 func (s *Store) interruptBatch(ctx context.Context, refs []deliveryRef) (int, error) {
 	now := s.now()
-	// On a first attempt, the failure history may be left over from before a requeue.
+	// On a first attempt, ignore the stored failure history, because it may be left over from before a requeue.
 	ifRetried := func(field string) bson.D { return kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), field, nil}) }
 	return s.updateMatching(ctx, "interrupt", kv("status", statusProcessing, "due_at", kv("$gt", now)), bson.A{
 		kv("$set", kv(

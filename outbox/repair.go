@@ -90,14 +90,15 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context, p *poller) error {
 	}
 }
 
-// buildUpdatesToClearRepairFlags returns updates that unflag deliveries that are no longer at risk of waiting
-// forever. The flag is the field suspect_since. It stays if another write has set it again in the meantime.
+// buildUpdatesToClearRepairFlags returns updates that remove the flag suspect_since from deliveries that are not at risk of
+// waiting forever. An update keeps the flag if another write has set it again in the meantime.
 func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
-	marks, groups := make(map[string]bson.RawValue), make(map[string][]bson.Raw) // group the deliveries by the flag's timestamp, so that each update can require an unchanged flag
+	// Group the deliveries by the flag's timestamp, so that each update can require an unchanged flag.
+	marks, groups := make(map[string]bson.RawValue), make(map[string][]bson.Raw)
 	for _, doc := range flagged {
-		// Keep the flag while the queue's first delivery is needlessly waiting. Also keep it while a worker
-		// holds a lease in the queue: that worker may not know about the flagged delivery, and may crash
-		// after finishing its own, before it looks for newer ones.
+		// Keep the flag if the queue was stalled, so that the next repair checks it again. Also keep the flag while a worker
+		// holds a lease in the queue. That worker may have claimed its delivery before the flagged one was published. If it
+		// crashed right after finishing its own delivery, only the flag would get the next one unblocked.
 		if v := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)

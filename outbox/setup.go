@@ -8,22 +8,17 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// Setup creates the collections and their indexes, including the "bell" collection through which processes
-// notify each other. It is idempotent and safe to run from many processes at once. It leaves unrelated
-// indexes alone, and accepts an index with the same keys and options under another name.
+// Setup creates the collections and their indexes. It is idempotent and safe to run from many processes at once. Call it
+// before the first Publish or Append, because concurrent transactions conflict if they have to create a collection. If many
+// deliveries already exist, Setup waits for the index builds until ctx is done.
 //
-// Call Setup before the first Append, because concurrent transactions conflict if they have to create a
-// collection. If many deliveries already exist, Setup waits until ctx is done or every voting, data-bearing
-// replica set member has built the indexes. It waits even for a member that is down.
+// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if:
+//   - ctx has an open transaction;
+//   - a collection's collation does not compare IDs byte by byte;
+//   - an existing index conflicts with a required one; or
+//   - deliveries is sharded by anything but key alone, or events or keys by anything but _id alone.
 //
-// Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if ctx has an
-// open transaction, if a collection's collation does not compare IDs byte by byte, or if an existing index
-// conflicts with a required one. Indexes conflict if they share a name, or keys and filter, but differ
-// otherwise. The error names the collection, the index and the difference.
-//
-// Also returns ErrInvalid if deliveries is sharded by anything but key alone, or events or keys by anything but
-// _id alone. This is checked only if the user may read config.collections. Setup does not shard anything; see
-// Shard.
+// Setup does not shard anything; see Shard. For details, see docs/outbox-reference.md#setup.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {

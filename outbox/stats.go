@@ -29,7 +29,8 @@ type Stats struct {
 // delivery. For a periodic check, use Backlog. The counts are not from one instant, so a delivery whose status changes
 // meanwhile can be counted twice or not at all.
 func (s *Store) Stats(ctx context.Context) (Stats, error) {
-	// Unlike $exists, a range is answered from the index alone. The second count covers damaged times.
+	// Count with a range on finished_at, which the server can answer from the index alone, unlike $exists. The second count
+	// adds the deliveries whose finished_at is damaged, and therefore outside that range.
 	isTime := kv("$gte", time.Time{})
 	return s.readStats(ctx, countFinishedStages(statusCompleted, isTime),
 		countFinishedStages(statusCompleted, kv("$exists", true, "$not", isTime)))
@@ -51,7 +52,8 @@ func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, er
 	isDue := kv("$lte", bson.A{"$due_at", now})
 	backlog := []bson.A{
 		{
-			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))), // the condition on handler is always true; it only makes the server use the (handler, due_at) index
+			// The condition on handler is always true. It only makes the server use the (handler, due_at) index.
+			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))),
 			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
 				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
 		},
@@ -64,7 +66,8 @@ func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, er
 		status := rawbson.String(doc.Lookup("_id"))
 		due, isScheduled := doc.Lookup("due").AsInt64OK()
 		out.Due += due
-		// A damaged delivery may have a due_at in any status, and must not count twice.
+		// The first pipeline groups all deliveries that have a due_at. A damaged waiting or finished delivery can have one too.
+		// Ignore its group here, because the pipeline for its status already counts that delivery.
 		if count := counts[status]; count != nil && (!isScheduled || status == statusPending || status == statusProcessing) {
 			n, _ := doc.Lookup("n").AsInt64OK()
 			*count += n

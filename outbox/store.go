@@ -29,26 +29,27 @@ import (
 type Config struct {
 	// Database is the name of the database. The default is "harel", the same as in package mongostore.
 	Database string
-	// Prefix is prepended to the collection names (events, deliveries, keys). The default is "outbox_".
+	// Prefix is prepended to the collection names (events, deliveries, keys, bell). The default is "outbox_".
 	Prefix string
 	// Clock supplies the time that is stored and compared with stored times; the server's clock is never
 	// used. While Clock is outside the years 1 to 9999, calls that write return ErrInvalid and write nothing.
 	// The default is the system clock.
 	Clock mongostore.Clock
-	// Logger receives events and errors that are not returned to a caller. Nil disables logging.
+	// Logger receives log messages, including errors that are not returned to a caller. Nil disables logging.
 	Logger *slog.Logger
-	// StrictAppend makes Append and Publish return ErrInvalid whenever a duplicate event ID has a different
-	// payload, as Forward always does. By default such an event is skipped with a warning in the log, unless
-	// it adds a handler.
+	// StrictAppend makes Append and Publish return ErrInvalid if an event has the ID of a stored event but a different
+	// payload. By default such an event is skipped with a warning in the log, unless it adds a handler.
 	StrictAppend bool
 }
 
-// defaultOpTimeout limits a single command as mongostore.Config.OpTimeout does, unless the client has a shorter timeout.
+// defaultOpTimeout limits a single command, unless the client has a shorter timeout. It equals the default of
+// mongostore.Config.OpTimeout.
 const defaultOpTimeout = 10 * time.Second
 
-// Store stores events and their deliveries. It is safe for concurrent use. Only two kinds of background work
-// continue after a call returns. Notifying other processes of a commit takes a few milliseconds. Aborting a
-// canceled transaction on a slow server takes up to 10 s, or a minute if a claim started it.
+// Store stores events and their deliveries. It is safe for concurrent use.
+//
+// Only two kinds of background work continue after a call returns. Notifying other processes of a commit takes a few
+// milliseconds. Aborting a failed transaction takes up to 90 s if the server is slow or unavailable.
 type Store struct {
 	cfg                        Config
 	rateLimitedLog             *slog.Logger // rate-limited, for messages that can occur on every call
@@ -92,8 +93,9 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		// Most reads can be local: the data that they return is durable once a later majority write to the same shard
-		// succeeds, such as a lease. An event on another shard is durable before its delivery is visible.
+		// Local reads are enough, although they can return data that a failover rolls back. A claim leases a delivery with a
+		// majority write before it uses the delivery, which makes all earlier writes on that shard durable. An event on another
+		// shard is durable before its delivery is visible.
 		SetReadConcern(readconcern.Local()).
 		SetBSONOptions(&options.BSONOptions{}).
 		SetRegistry(codec.WithoutInsertedIDs(bson.NewRegistry())))
@@ -152,7 +154,8 @@ func inYearRange(t time.Time, firstYear int) bool {
 	return t.Unix() >= start(firstYear) && t.Unix() < start(10_000)
 }
 
-// withOpTimeout applies the timeout for a single command, unless ctx has a deadline and the command is not retried.
+// withOpTimeout applies the timeout for a single command. If ctx has a deadline, that deadline applies instead, unless the
+// caller retries commands that time out (see mongox.Retrier).
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return mongox.WithOpTimeout(ctx, s.opTimeout)
 }
@@ -162,7 +165,8 @@ func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D,
 	defer cancel()
 	cur, err := coll.Find(ctx, filter, append(opts, options.Find().SetBatchSize(rawbson.MaxBatchSize))...)
 	if err == nil {
-		s.pool.LearnSize(cur) // lets a mongostore.Store on this client leave a connection free for our leases
+		// Once the pool's size is known, a mongostore.Store on the same client leaves a connection free for our leases.
+		s.pool.LearnSize(cur)
 		docs, err = rawbson.ReadAll(ctx, cur)
 	}
 	return docs, err

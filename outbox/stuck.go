@@ -35,8 +35,8 @@ type StuckOptions struct {
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
 	filter := kv("status", inOperatorCondition([]string{statusPending, statusProcessing}), "attempts", kv("$gt", 0), order[0], validSortValueCondition(order[0], ""), order[1], validSortValueCondition(order[1], ""))
-	// A delivery that was marked as stuck for a slow handler call keeps the mark after its lease ends. List
-	// it only if the call is still running, or if it also has a failed attempt.
+	// If a slow handler call has set stuck_at, the field remains after that call's lease has ended. List such a delivery only
+	// if the call is still running, or if an attempt has also failed.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEventPayloads})
 	return page, wrapErr("list stuck deliveries", err)
@@ -54,8 +54,8 @@ func stuckAtExpr(now time.Time) bson.D {
 	return kv("$min", bson.A{kv("$cond", bson.A{kv("$gt", bson.A{"$attempts", 1}), "$stuck_at", nil}), now})
 }
 
-// buildUpdatesToMarkStuck returns an update that marks deliveries with expired leases as stuck. It sets
-// stuck_at to the time when the lease expired, but keeps the time of any earlier failure.
+// buildUpdatesToMarkStuck returns updates that mark deliveries with expired leases as stuck. They set stuck_at to the time
+// when the lease expired, but keep the time of any earlier failure.
 func (s *Store) buildUpdatesToMarkStuck(refs []deliveryRef, now time.Time) []mongo.WriteModel {
 	failedAt := kv("$cond", bson.A{isStuckDueToSlowHandlerExpr(), nil, "$stuck_at"})
 	return s.updateEach(refs, kv("status", statusProcessing, "due_at", kv("$lte", now)),

@@ -41,46 +41,31 @@ type Event[T Payload] struct {
 }
 
 // SubscribeOptions configures how a handler runs. The zero value of each field selects its default.
-//
-// Raise Timeout on a slow server. If a write takes 2 s, the default lets a transactional handler make about five writes.
 type SubscribeOptions struct {
-	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with
-	// the handler's ctx commit exactly once. The handler itself may run more than once, so all its side
-	// effects must go through ctx. After 2 s of write conflicts, the bus frees the worker and retries the
-	// delivery 5 s later. The first 20 such postponements of a delivery do not count toward MaxAttempts. Each
-	// later one is a failed attempt with a backoff of at least 5 s.
-	//
-	// Stuck lists the postponed delivery, and its Attempt still increases. The bus frees the worker earlier if Timeout
-	// is near, and treats a server that sheds load like a conflict, as it does an outage after the handler has succeeded. Shorter
-	// conflicts use up part of Timeout, and a timeout is a failed attempt.
+	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with the handler's ctx
+	// commit exactly once. The handler itself may run more than once, so all its side effects must go through ctx. See
+	// docs/outbox-reference.md#transactional-handlers.
 	Transactional bool
-	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also
-	// GiveUpAfter. A process crash counts as a failure. Attempts interrupted by a graceful shutdown, and claims
-	// whose handler never started, do not count. A positive value is exact, and costs one more write for each
-	// delivery. The default is 10, and saves that write by not counting a crash in the first attempt. If it is
-	// negative, only Permanent errors and undecodable events are dead-lettered.
+	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also GiveUpAfter. A process
+	// crash counts as a failure, but a graceful shutdown does not. The default is 10. If it is negative, only Permanent errors
+	// and undecodable events are dead-lettered. See docs/outbox-reference.md#counting-attempts.
 	MaxAttempts int
-	// GiveUpAfter is the minimum time for which a failing delivery is retried, so that it survives a long
-	// downstream outage. The time starts at the handler's first error. The delivery is dead-lettered only
-	// once this time has passed and MaxAttempts is reached. A negative value retries errors forever. Crashes
-	// are limited by count alone, to MaxAttempts in a row.
+	// GiveUpAfter is the minimum time for which a failing delivery is retried, counted from the handler's first error. The
+	// delivery is dead-lettered once this time has passed and MaxAttempts is reached, or after MaxAttempts crashes in a row. A
+	// negative value retries errors forever.
 	//
-	// Zero means 7 days if neither MaxAttempts nor Backoff is set. Otherwise zero means that only MaxAttempts
-	// applies.
+	// Zero means 7 days if neither MaxAttempts nor Backoff is set. Otherwise zero means that only MaxAttempts applies.
 	GiveUpAfter time.Duration
 	// Concurrency limits concurrent calls of the handler in this process, from 1 to 1,000. Zero means 4.
 	Concurrency int
 	// Backoff returns the delay after failed attempt 1, 2, and so on. The default is exponential backoff with
 	// full jitter, from 200 ms up to 5 minutes, or up to 1 minute if GiveUpAfter is not in effect.
 	Backoff func(attempt int) time.Duration
-	// Timeout limits each handler call through its ctx, and must not be negative. The default is no timeout,
-	// or 20 s for a transactional handler. A transactional delivery's lease is extended beforehand to cover
-	// Timeout, because renewing it during the call would conflict with the transaction.
+	// Timeout limits each handler call through its ctx, and must not be negative. The default is no timeout, or 20 s for a
+	// transactional handler.
 	Timeout time.Duration
-	// StuckAfter is how long a handler call may run, by the store's Clock, before Stuck, Stats and the log
-	// report it as stuck. The report may lag by a quarter of BusConfig.LeaseFor. A slow transactional handler
-	// appears only in the log. The call is not interrupted. The default is 5 minutes; a negative value
-	// disables the report.
+	// StuckAfter is how long a handler call may run before Stuck, Stats and the log report it as stuck. The call is not
+	// interrupted. The default is 5 minutes; a negative value disables the report. See docs/outbox-reference.md#slow-handlers.
 	StuckAfter time.Duration
 }
 
@@ -105,22 +90,21 @@ type subscription struct {
 	leaseRenewalsInFlight map[*Delivery][]chan struct{} // the renewals in flight for each delivery; a channel is closed when its renewal ends
 }
 
-// Subscribe registers h under the handler ID id for events of T's type. Every such event published from then
-// on is delivered to h, whose result decides the outcome:
+// Subscribe registers h under the handler ID id for events of T's type. Call it before Run. Every such event published from
+// then on is delivered to h at least once, and h's result decides the outcome:
 //
 //   - nil completes the delivery.
 //   - An error wrapped with mongostore.Permanent dead-letters it.
-//   - Any other error schedules a retry, and later events with the same key wait for it. Use
-//     mongostore.RetryAfter to choose the delay.
+//   - Any other error schedules a retry, and later events with the same key wait for it. Use mongostore.RetryAfter to
+//     choose the delay.
 //
-// h is called concurrently, but never for two events with the same key at once, across all processes. Its ctx
-// is canceled when the bus stops, or with cause ErrLeaseLost when the lease may have been lost. A nil h
-// declares a handler that runs in another process, so that this process can publish to it. Every process that
-// publishes must subscribe all handlers.
+// h is called concurrently, but never for two events with the same key at once, across all processes. Its ctx is canceled
+// when the bus stops, or with cause ErrLeaseLost when the lease may have been lost.
 //
-// Returns ErrInvalid if b is nil or already running; if id is empty, contains a colon, is not valid UTF-8 or
-// is already subscribed; if T's EventType is empty or panics on a zero value; or if a field of opts is
-// invalid.
+// Every process that publishes must subscribe all handlers. Pass a nil h for a handler that runs in another process.
+//
+// Returns ErrInvalid if b is nil or already running; if id is empty, contains a colon, is not valid UTF-8 or is already
+// subscribed; if T's EventType is empty or panics on a zero value; or if a field of opts is invalid.
 func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) error, opts SubscribeOptions) error {
 	if b == nil {
 		return invalid("b", "must not be nil")

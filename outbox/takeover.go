@@ -20,7 +20,7 @@ import (
 // its write would block. The claim therefore writes with a short timeout. If the write times out, the claim
 // checks which deliveries are locked.
 
-const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // a claim of expired leases that takes longer may be blocked by a crashed worker's transaction
+const defaultLeaseTakeoverTimeout = 250 * time.Millisecond // limits the first write that takes over expired leases
 
 var errExpiredLeasesSkipped = errors.New("skipped some deliveries with expired leases, because an open transaction may have locked them")
 
@@ -34,13 +34,15 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, refs []deliv
 	if ctx.Err() != nil || mongox.IsOverloaded(err) || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
-	// The write may have blocked on a delivery that an open transaction has locked. Find and record the
-	// locked ones, even among those that did not fit in this claim, so that later claims do not block on
-	// them.
+	// The write may have timed out because an open transaction has locked one of the deliveries. Find the locked ones, and
+	// lease only the others. Also check the expired leases that exceeded this claim's limit, so that the next claim does not
+	// block on those.
 	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(refs, c.expiredLeasesOverClaimSize))
 	unlocked := slices.DeleteFunc(slices.Clone(refs), func(ref deliveryRef) bool { return !found.unlockedIDs[ref.id] })
 	err = c.leaseIfDue(ctx, unlocked, now, token, c.buildUpdatesToMarkStuck(unlocked, now)...)
-	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began))) // the slower the check was, the longer claims wait before repeating it
+	// Pause for at least twice as long as this check took, so that claims on a slow server do not spend most of their time on
+	// such checks.
+	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began)))
 	if err == nil && len(unlocked) < len(refs) {
 		return cmp.Or(probeErr, errExpiredLeasesSkipped)
 	}
@@ -56,9 +58,9 @@ func expiredLeases(due []storedDelivery) (refs []deliveryRef) {
 	return refs
 }
 
-// When a plain write times out, the document may be locked or the server may just be slow. A write inside a
-// transaction tells the two apart, because on a locked document it fails at once with a write conflict. A
-// lock probe makes such a write and then aborts its transaction.
+// When a plain write times out, the document may be locked or the server may just be slow. A write inside a transaction
+// tells the two apart, because on a locked document it fails at once with a write conflict. The functions below make such a
+// write and then abort their transaction.
 
 const (
 	maxDeliveriesToCheckForLocks = 32
@@ -71,7 +73,8 @@ var (
 	errLockCheckAbortTimedOut = errors.New("timed out checking whether deliveries with expired leases are locked; a later claim will retry them")
 )
 
-// deliveryLockCheckResult says which deliveries an open transaction has locked. Unchecked ones are left out.
+// deliveryLockCheckResult lists the deliveries that an open transaction has locked, and those that it has not. A delivery
+// that was not checked is in neither list.
 type deliveryLockCheckResult struct {
 	unlockedIDs map[string]bool
 	lockedIDs   []string
@@ -139,7 +142,8 @@ func (s *Store) writeToDeliveriesToDetectLocks(ctx context.Context, refs []deliv
 	if len(refs) == 1 {
 		return s.deliveries.FindOneAndUpdate(ctx, s.filterByID(refs[0].id, refs[0], nil), change).Err()
 	}
-	_, err := s.deliveries.UpdateMany(ctx, s.filterByRefs(refs, nil), change) // safe behind a router, because it is in a transaction
+	// Behind a router, an updateMany can miss a document in a migrating chunk, but not inside a transaction, as here.
+	_, err := s.deliveries.UpdateMany(ctx, s.filterByRefs(refs, nil), change)
 	return err
 }
 
@@ -170,24 +174,25 @@ func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) 
 	l.lockDetectionCount, l.skipUntil = l.lockDetectionCount+1, time.Now().Add(pause)
 }
 
-// resetIfSkipPeriodEnded lets claims try locked deliveries again once skipUntil has passed.
+// resetIfSkipPeriodEnded lets claims try the skipped deliveries again once skipUntil has passed.
 func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch now := time.Now(); {
 	case now.Before(l.skipUntil):
 	case l.lockDetectionCount >= maxLockDetectionsBeforeSkippingExpiredLeases:
-		// Locks were so frequent that claims skipped all expired leases (see shouldSkip). Now skip only the
-		// deliveries known to be locked, so that the others get claimed. After the delay, claims retry all.
+		// Claims have been skipping every expired lease (see shouldSkip). Reset the count, but keep lockedIDs for one more
+		// period. If lockedIDs were cleared too, claims would block on the same locked deliveries again, and might never reach
+		// the expired leases that are not locked.
 		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
 	default:
 		l.lockDetectionCount, l.lockedIDs = 0, nil
 	}
 }
 
-// shouldSkip reports whether claims should skip a delivery with an expired lease for now, because an open
-// transaction has locked its document. If claims keep finding locked documents, all expired leases are
-// skipped, because checking each one would delay the pending deliveries.
+// shouldSkip reports whether claims should skip a delivery with an expired lease, because an open transaction has locked
+// its document. After several claims have found locked deliveries, it returns true for every ID. Otherwise, after a crash
+// that leaves many deliveries locked, every claim would wait for lock checks and so delay the pending deliveries.
 func (l *lockedDeliveryTracker) shouldSkip(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -50,8 +50,9 @@ type chosenTopology struct {
 	queries topologyQueries
 }
 
-// chooseTopology selects the routing and the queries. Only its first call has an effect, because a server
-// changes its kind only in a conversion, after which the processes restart.
+// chooseTopology selects the routing and the queries for the kind of server. Only its first call has an effect. The kind
+// changes only if an operator converts the deployment, for example to a sharded cluster, and the processes must then
+// restart.
 func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen := &chosenTopology{routing: sharding.For(server.Router)}
 	switch {

@@ -16,7 +16,7 @@ import (
 
 const (
 	defaultTxnTimeout         = 120 * time.Second // covers all attempts, if ctx has no deadline
-	maxFirstCommitTimeout     = 10 * time.Second  // a longer transaction gets more time for its first commit attempt, up to this limit
+	maxFirstCommitTimeout     = 10 * time.Second  // a first commit attempt gets as long as the callback took, up to this limit
 	minCommitTimeout          = time.Second
 	maxCommitWaitAfterCtxDone = 2 * time.Second // extra time for a commit in flight when ctx is done
 
@@ -28,48 +28,24 @@ const (
 	labelUnknownCommitResult = "UnknownTransactionCommitResult"
 )
 
-// Transaction runs fn in a transaction and commits it if fn returns nil. The transaction uses snapshot read
-// concern and majority write concern. The ctx passed to fn carries the session: pass it to every call that
-// belongs to the transaction, including calls on your own collections. Name it ctx, so that it shadows the
-// outer context.
+// Transaction runs fn in a transaction, and commits if fn returns nil. Pass fn's ctx to every call that belongs to the
+// transaction, including calls on your own collections, and make those calls one at a time. If ctx already carries an open
+// transaction, fn joins it and runs once, and Transaction does not commit.
 //
-// After a conflict, fn is retried on a new snapshot until ctx is done, or for 120 s if ctx has no deadline.
-// Its side effects outside the transaction must be safe to repeat. fn must return any server error that it
-// gets, wrapped or not. Other errors abort the transaction without a retry, as does a conflict on another
-// MongoDB client that fn uses. After network errors, which may also come from such a client, fn runs at most
-// 10 times in a row. On a mongos, every TransientTransactionError is retried. So is an error with which the
-// server sheds load. Conflicts that last for 2 s are logged.
+// fn may run more than once, so its side effects outside the transaction must be safe to repeat. After a write conflict, fn
+// is retried until ctx is done, or for 120 s if ctx has no deadline. fn must return any server error that it gets, wrapped
+// or not.
 //
-// fn is also retried if a command that this library sends in the transaction, as for Publish, exceeds its timeout; see
-// mongostore.Config.OpTimeout. Your own commands get all the time until the deadline.
-//
-// The more transactions of this Store are retrying after conflicts, the longer each waits between its tries.
-//
-// If an outage prevents the abort of a failed transaction, the abort is repeated in the background for 90 s. The transaction's keys are
-// then free within seconds of the server's return. The client must stay connected for that, and if the transaction is a handler's, its
-// relay or bus must keep running. With the strict Stable API, the abort must reach the same mongos as the transaction. Once a commit has
-// been sent through a mongos, Transaction sends no abort, because the abort could race with the commit.
-//
-// If transactions arrive faster than the client's connections can commit them, Transaction waits before it begins. It waits while the
-// client has about maxPoolSize transactions (100 by default) in flight, so that those can finish.
-//
-// If several goroutines in fn call this package, the calls are serialized. As in any transaction, your own
-// commands must not run concurrently with them.
-//
-// If ctx already carries an open transaction, fn joins it and runs once; the code that started that
-// transaction commits it.
-//
-// If fn returns an error, Transaction returns it and commits nothing. It can also return:
-//   - The error of an Append that has failed partway, if fn ignores it. Nothing is committed.
-//   - ErrNoTransactions if the server does not support transactions. fn is not called.
-//   - ErrUnknownOutcome if the reply to the commit was lost and the outcome was still unknown 2 s after ctx
-//     was done, or if a mongos rejected the commit.
+// If fn fails and is not retried, Transaction returns fn's error and commits nothing. It can also return:
+//   - ErrUnknownOutcome if the commit was still unconfirmed 2 s after ctx was done, or if a mongos rejected it. The
+//     transaction may have committed.
 //   - ctx's error if ctx was done before the commit was sent. Nothing is committed.
+//   - The error of an Append that failed partway, if fn ignores it. Nothing is committed.
+//   - ErrNoTransactions, without calling fn, if the server does not support transactions.
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
 //
-// A handler that calls Transaction itself occupies its worker for as long as write conflicts last. So does a workflow's step or action.
-// In contrast, a Transactional handler, Bus.Forward or flow.Transaction frees its worker after 2 s of conflicts.
+// See docs/outbox-reference.md#transactions.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
 	return s.joinOrTransact(ctx, txnRetries{store: s}, fn)
 }
@@ -94,8 +70,8 @@ func (s *Store) joinOrTransact(ctx context.Context, retries txnRetries, fn func(
 	return s.transactAndWake(ctx, retries, fn)
 }
 
-// transactAndWake runs fn in a transaction until it commits or fails permanently, and then wakes the handlers. It replaces the
-// driver's WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
+// transactAndWake runs fn in a transaction until it commits or fails permanently. After a commit, it wakes the handlers. It
+// replaces the driver's WithTransaction, which gives up after 120 s regardless of ctx and can retry without backoff.
 func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func(ctx context.Context) error) error {
 	if err := s.requireTransactionSupport(ctx); err != nil {
 		return wrapErr("transaction", err)
@@ -215,15 +191,17 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 	if err := ctx.Err(); err != nil {
 		return false, wrapErr("transaction", err)
 	}
-	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout)) // a long transaction needs longer to commit
+	// A long transaction needs longer to commit, and the server aborts a commit that times out.
+	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout))
 	commitBegan := time.Now()
 	err = txn.commit(ctx)
 	txn.store.pool.RecordCommit(time.Since(commitBegan))
 	return isConfirmedAbort(err), err
 }
 
-// unblockDeliveriesAndWakeHandlers makes deliveries claimable if the commit left them first in line for their key,
-// and wakes their handlers. It only logs errors, because a check that runs every second does the same work.
+// unblockDeliveriesAndWakeHandlers runs after a commit. In the key queues that the transaction has changed, it makes a
+// waiting delivery claimable if all earlier ones have finished, and then wakes the handlers. It only logs errors, because
+// repairStalledKeyQueuesIfDue does the same work every second.
 func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAttempt) {
 	s.makeClaimsSeeAppendedDeliveries(txn)
 	var appended []string
@@ -234,8 +212,10 @@ func (s *Store) unblockDeliveriesAndWakeHandlers(ctx context.Context, txn *txnAt
 	}
 	ctx, cancel := s.withCleanupGracePeriod(withoutSession(ctx))
 	defer cancel()
-	if len(appended) > 0 { // skip keys that have a pending or leased delivery, because the worker that finishes it will unblock the next one
-		// The lookup only saves work, so ignore its error: keys missing from busy are checked below.
+	// Skip queues that have a pending or leased delivery, because the worker that finishes that delivery will unblock the next
+	// one.
+	if len(appended) > 0 {
+		// The query only saves work, so ignore its error. A queue that is missing from busy is checked below.
 		busy, _ := s.findKeyQueuesWithActiveDelivery(ctx, appended)
 		appended = itemsNotInSet(appended, busy)
 	}

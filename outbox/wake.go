@@ -12,7 +12,7 @@ import (
 // on each poll. The first two only reduce latency: polling alone finds every delivery.
 
 const (
-	minPollInterval         = 50 * time.Millisecond // used after a poll finds due deliveries; doubles while idle
+	minPollInterval         = 50 * time.Millisecond // used after a poll finds due deliveries; the interval doubles while idle
 	maxNotificationLeadTime = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
 )
 
@@ -65,9 +65,9 @@ func (b *Bus) schedulePoll(due float64) {
 	requestPoll()
 }
 
-// wakeLocalHandlers tells the given handlers to look for work, if they run in this process. It returns true
-// if all of them run here and have an idle worker. If notifyIfDelayed is set, a handler that is slow to start
-// the work asks other processes to take it.
+// wakeLocalHandlers makes the given handlers claim deliveries, if they run in this process. It returns true if all of them
+// run here and have an idle worker. If notifyIfDelayed is set, a handler that is slow to start the work notifies other
+// processes, so that they can take it.
 func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool) (all bool) {
 	awake := 0
 	for sub := range s.runningSubscriptions.Range {
@@ -83,8 +83,8 @@ func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool
 	return awake >= len(handlers)
 }
 
-// wakeHandlers tells the handlers that a delivery is due at the given time; the zero time means now. It
-// notifies other processes if a handler is busy or does not run in this process.
+// wakeHandlers wakes the handlers for a delivery that is due at the given time; the zero time means now. It notifies other
+// processes if a handler is busy or does not run in this process.
 func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	now := s.now()
 	if due.IsZero() {
