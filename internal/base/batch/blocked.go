@@ -23,14 +23,15 @@ type Watch struct {
 	Requests int
 	// Probe sends a command for request i alone. It is called concurrently, and at most once for each request.
 	Probe func(ctx context.Context, i int) error
-	// ProbeServer, if not nil, is a probe that no document can block. It is called after DecideAfter, because
-	// every other probe may have been for a blocking document.
+	// ProbeServer, if not nil, is a probe that no document can block. It is called after DecideAfter. Without it, a command
+	// would never count as blocked if all its probes were for locked documents.
 	ProbeServer func(ctx context.Context) error
 	// NewTimer starts the timer for OverdueAfter. Defaults to time.AfterFunc.
 	NewTimer func(time.Duration, func()) *time.Timer
 }
 
-// firstProbes is more than one, because a probe can be for the blocking document.
+// firstProbes is the number of probes in the first round. A single probe might be for the locked document, and would then
+// block like the shared command.
 const firstProbes = 2
 
 // Start calls onBlocked if the command turns out to be blocked. Call stop when the command has returned. It ends the
@@ -65,7 +66,8 @@ func (w Watch) Run(ctx context.Context, send func(context.Context) error) (block
 	return stop() && err != nil, err
 }
 
-// awaitBlocked returns false once ctx is done.
+// awaitBlocked sends probes until they show that the command is blocked, and then returns true. It returns false once ctx
+// is done.
 func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.WaitGroup) bool {
 	blockedAges := make(chan time.Duration, w.Requests+1)
 	measure := func(probe func(context.Context) error) {
@@ -96,9 +98,10 @@ func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.
 	return false
 }
 
-// maxExplainedAge estimates from one probe how long the command can take on a server that is only slow. The command may
-// take a few times as long as the probe. If the server lacks CPU, each of its requests may take as long as the probe.
+// maxExplainedAge estimates from one probe how long the shared command can take if the server is only slow. An older
+// command counts as blocked. The estimate is the larger of two: three times the probe's latency, and the time that a server
+// short of CPU needs if each request costs as much as the probe.
 func (w Watch) maxExplainedAge(ageAtProbe, latency time.Duration) time.Duration {
-	const maxTimePerRequest = 10 * time.Millisecond // a slower probe has probably waited for the network or the disk
+	const maxTimePerRequest = 10 * time.Millisecond // a slower probe has probably waited for the network or the disk, not for a CPU
 	return max(3*latency, ageAtProbe+time.Duration(w.Requests)*min(latency, maxTimePerRequest))
 }

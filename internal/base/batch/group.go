@@ -88,7 +88,7 @@ type Group[Request, Value any] struct {
 	pause       pause
 	queue       []*call[Request, Value]
 	collecting  bool          // a batch is about to take the queued requests
-	recheck     *time.Timer   // starts a batch when a stalled command stops counting as in flight; nil if not armed
+	recheck     *time.Timer   // starts a batch when a slow command stops counting as in flight; nil if not armed
 	outstanding int           // requests that are queued, or in flight in a batch
 	idleCh      chan struct{} // closed when outstanding drops to zero
 }
@@ -133,10 +133,10 @@ func (g *Group[Request, Value]) Do(ctx context.Context, request Request) (Value,
 			return result.Value, result.Err
 		case result.Err == nil:
 			return g.sender.SendOne(ctx, request)
-		case errors.Is(result.Err, errBatchExpired): // this caller has more time than a batch
+		case errors.Is(result.Err, errBatchExpired): // the batch timed out without an effect, but this caller has time to join another
 		case failedBatches == 0:
 			failedBatches++
-		default: // one document may fail every batch
+		default: // a second batch has failed; another request may be the cause, so send this one alone
 			return g.sender.SendOne(ctx, request)
 		}
 	}
@@ -183,7 +183,8 @@ func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Requ
 	return nil, queued
 }
 
-// stopWaiting withdraws a call whose context has ended, or that was told to stop waiting. It returns the same results as join.
+// stopWaiting withdraws a call whose context has ended, or that the Group has released. It returns the same results as
+// join.
 func (g *Group[Request, Value]) stopWaiting(c *call[Request, Value], cause error) (result Result[Value], own *command) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

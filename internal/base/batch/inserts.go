@@ -17,8 +17,9 @@ import (
 // driver's error by SendOne, and as false without an error in a batch.
 type Inserts struct {
 	Coll *mongox.DurableCollection
-	// MayRepeat means that it is harmless if an insert reaches the server twice. Otherwise a caller must not resend an insert
-	// while its batch is in flight, because the later insert could recreate a document that was deleted in between.
+	// MayRepeat means that it is harmless if an insert reaches the server twice. If it is false, a caller must not resend an
+	// insert while its batch is in flight. The resent document could be stored and then deleted, and the delayed batch would
+	// recreate it.
 	MayRepeat bool
 }
 
@@ -60,7 +61,9 @@ func splitInsertReply(count int, err error) []Result[bool] {
 		return append(slices.Repeat([]Result[bool]{{Err: err}}, blocked.Index), slices.Repeat([]Result[bool]{{SendAlone: true}}, count-blocked.Index)...)
 	case mongox.IsNotSent(err):
 		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
-	case mongox.IsOutcomeUnknown(err), err != nil && !errors.As(err, &failed): // even a rejected command may be the driver's retry of an applied one
+	// Even if the server rejected the whole command, do not send the documents again. The command may have been the driver's
+	// retry of an insert that was applied.
+	case mongox.IsOutcomeUnknown(err), err != nil && !errors.As(err, &failed):
 		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
 	}
 	results := slices.Repeat([]Result[bool]{{Value: true}}, count)

@@ -6,12 +6,13 @@ import (
 	"time"
 )
 
-// A command may start only if it has more than 1/minShareOfLoad as many requests as are already in flight. As a
-// result, up to minShareOfLoad concurrent callers each send their own command.
+// minShareOfLoad sets the minimum size of a new command: it must carry more than 1/minShareOfLoad of the number of requests
+// that are already in flight. Up to four concurrent callers therefore each send their own command, and further callers are
+// batched.
 const minShareOfLoad = 4
 
-// maxTimeoutGrowth limits how far a slow server extends a Group's timeouts. The latency may also be high because
-// some commands have waited for a lock.
+// maxTimeoutGrowth is the largest factor by which high latency extends a Group's timeouts. Commands that wait for a lock
+// raise the latency too. Without this limit, they could make the Group wait ever longer before it notices a blocked batch.
 const maxTimeoutGrowth = 10
 
 // load tracks a Group's commands in flight, and decides whether another may start. The Group's mutex guards it.
@@ -24,8 +25,8 @@ type load struct {
 	inFlight       []*command       // commands that started less than slotTimeout ago, oldest first
 	unanswered     int              // commands that have not returned, however old they are
 	silentSince    time.Time        // when the server last replied, or the first unanswered command started if later
-	expectedBursts int              // positive after a batch: more requests are likely, so the next one is queued
-	latencies      [5]time.Duration // of the latest commands
+	expectedBursts int              // while positive, as after a batch, a new request is queued because more are likely
+	latencies      [5]time.Duration // latencies of the latest commands, newest first
 	medianLatency  time.Duration
 }
 
@@ -44,8 +45,9 @@ func (c *command) removeWaiter() {
 	}
 }
 
-// mayStart reports whether a command with n requests may be sent now. It must carry a fair share of the load:
-// otherwise a few callers would keep the server busy with tiny commands beside a large batch.
+// mayStart reports whether a command with n requests may be sent now. A command that is small compared with the requests in
+// flight must wait for more requests; see minShareOfLoad. Otherwise a few callers would keep the server busy with tiny
+// commands while a large batch is in flight.
 func (l *load) mayStart(n int) bool {
 	if len(l.inFlight) == 0 {
 		return true

@@ -7,8 +7,8 @@ const (
 	maxPause = 30 * time.Second
 )
 
-// pause is a period in which a Group batches nothing, so that a request for an unavailable shard delays no other.
-// The Group's mutex guards it.
+// pause is a period in which a Group sends every request alone. While a shard is down, one request for that shard would
+// otherwise delay all the other requests in its batch. The Group's mutex guards the pause.
 type pause struct {
 	until  time.Time // zero before the first pause
 	length time.Duration
@@ -18,7 +18,8 @@ func (p *pause) isActive(now func() time.Time) bool {
 	return !p.until.IsZero() && now().Before(p.until)
 }
 
-// start begins a pause, unless one is active. It lasts twice as long as a previous one that has ended recently.
+// start begins a pause, unless one is active. If the previous pause has ended recently, the new one lasts twice as long, up
+// to maxPause.
 func (p *pause) start(now time.Time) {
 	switch sinceEnd := now.Sub(p.until); {
 	case sinceEnd < 0:

@@ -48,7 +48,9 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	half := halfOfTimeLeft(ctx)
 	watch := Watch{OverdueAfter: overdueAfter, DecideAfter: half, Requests: len(calls), NewTimer: g.cfg.NewTimer}
 	for _, c := range calls {
-		if own := halfOfTimeLeft(c.ctx); own > overdueAfter && !g.cfg.IsSharded() { // a call with less time would expire before any split
+		// Decide early enough that each caller still has half of its time to send its request alone. Ignore a caller whose time
+		// is so short that it expires around the first probes anyway.
+		if own := halfOfTimeLeft(c.ctx); own > overdueAfter && !g.cfg.IsSharded() {
 			watch.DecideAfter = min(watch.DecideAfter, own)
 		}
 	}
@@ -62,8 +64,12 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	if !g.cfg.IsSharded() {
 		return func() { stopProbing() }
 	}
-	// All probes may go to an unavailable shard, so timers also end the wait: requests for other shards must not fail. A caller
-	// with an earlier deadline stops waiting without releasing the others, because the server may only be slow.
+	// Behind a router, every probe may go to a shard that is down, and the batch would never count as blocked. Requests for
+	// healthy shards would then time out with the batch. A timer therefore releases all callers after half of the batch's
+	// time.
+	//
+	// A caller with a much earlier deadline gets a timer of its own. That timer releases no other caller, because the server
+	// may only be slow.
 	timers := []*time.Timer{time.AfterFunc(half, release)}
 	for _, c := range calls {
 		if own := halfOfTimeLeft(c.ctx); own < half-half/4 {
@@ -78,7 +84,8 @@ func (g *Group[Request, Value]) watch(ctx context.Context, calls []*call[Request
 	}
 }
 
-// maxProbesInFlight keeps a slow server from getting probes for every batch.
+// maxProbesInFlight limits a Group's concurrent probes. On a slow server every batch is overdue, and probes for all of them
+// would add to the load.
 const maxProbesInFlight = 16
 
 func (g *Group[Request, Value]) probe(ctx context.Context, c *call[Request, Value]) error {
@@ -105,8 +112,8 @@ func halfOfTimeLeft(ctx context.Context) time.Duration {
 	return time.Hour
 }
 
-// release makes the callers of a blocked batch stop waiting. Behind a router, the next batches would be blocked too,
-// so it also releases the queued calls.
+// release makes the callers of a blocked batch stop waiting. Behind a router, the cause may be a shard that is down, which
+// would block the next batches too. There, release also pauses batching and releases the queued calls.
 func (g *Group[Request, Value]) release(calls []*call[Request, Value]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -148,8 +155,8 @@ func (g *Group[Request, Value]) takeBatch() (ctx context.Context, calls []*call[
 	return ctx, calls, extendTimeout(g.cfg.MinBatchTimeout, 4*g.load.medianLatency)
 }
 
-// deadlineGrace is how long a dropped call waits for its context to end after the deadline. A custom context can
-// report its parent's deadline and never end.
+// deadlineGrace is how long after its deadline a call that dequeue has dropped is released. Normally the call's context
+// ends first. But a custom context can report its parent's deadline and never end, and its caller would then wait forever.
 const deadlineGrace = 100 * time.Millisecond
 
 // dequeue returns up to maxBatchSize calls. It drops calls that have spent nearly all their time in the queue, so that

@@ -26,7 +26,8 @@ var ErrRejected = errors.New("the server rejected the command that concurrent ca
 // Updates is a Sender whose value says whether an update matched its document.
 type Updates struct{ Coll *mongox.DurableCollection }
 
-// Without a hint, the server plans each update, and may try an index on any other field of the filter.
+// Updates name the _id index as their hint. Without a hint, the server plans each update, and may try an index on any other
+// field of the filter.
 var (
 	idIndex     any = rawbson.MustMarshal(rawbson.Op("_id", 1))
 	hintIDIndex     = options.UpdateOne().SetHint(idIndex)
@@ -58,10 +59,9 @@ func (s Updates) Probe(ctx context.Context, u Update) error {
 // document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes
 // an upsert whose insert illegally changes _id.
 //
-// An updateMany would cost less, but is not retryable, so more lost replies would end in an unknown outcome.
-//
-// The server's records of retryable writes cost CPU. But if an execution is deleted or gets eight more commits after a lost reply, only
-// such a record still proves that the commit was applied.
+// An updateMany would cost less CPU, because it is not a retryable write, of which the server keeps a record. But more lost
+// replies would then end in an unknown outcome. If an execution is deleted or gets eight more commits after a lost reply,
+// only the server's record still proves that the commit was applied.
 func (u Update) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(u.Change)+32))
 	update = append(update, u.Change[4:len(u.Change)-1]...)
@@ -81,7 +81,9 @@ func splitUpdateReply(count int, res *mongo.BulkWriteResult, err error) []Result
 		return slices.Repeat([]Result[bool]{{Err: mongox.WithoutRejectedWrites(err)}}, count)
 	case mongox.IsNotSent(err):
 		return slices.Repeat([]Result[bool]{{SendAlone: true, Err: err}}, count)
-	// A batch consists of upserts, so for a user who may not insert, the server rejects even its first try.
+	// The rejected command may be the driver's retry of an applied one; see ErrRejected. Unauthorized is an exception. A batch
+	// consists of upserts, so if the user may not insert, the server has rejected the first try too, and the updates can be
+	// sent alone.
 	case mongox.IsCommandError(err) && !mongox.HasCode(err, mongox.CodeUnauthorized):
 		return slices.Repeat([]Result[bool]{{Err: ErrRejected}}, count)
 	case !errors.As(err, &failed):

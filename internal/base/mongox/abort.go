@@ -14,14 +14,17 @@ import (
 const (
 	abortResendInterval = 100 * time.Millisecond
 	abortReplyTimeout   = 5 * time.Second // an outage can leave a connection open that never answers
-	maxAbortResends     = 8               // at once for each client; thousands of aborts can be pending on an overloaded server
+	maxAbortResends     = 8               // limits a client's concurrent resends; thousands of aborts can be pending under overload
 )
 
 // AbortOnServer aborts the session's transaction, and retries until the server replies, ctx is done or the client is closed. It returns
 // the error of the last try; see IsAnswered. w is the write concern: 1 or "majority".
 //
-// The driver still considers the transaction open, so later commands fail instead of running outside it. Session.AbortTransaction
-// reports no error, and gives up if the pool is paused or a handshake fails. The server then holds the locks for a minute.
+// Session.AbortTransaction is not enough: it reports no error, and gives up if the pool is paused or a handshake fails. The
+// server then holds the transaction's locks for a minute.
+//
+// After AbortOnServer, the driver still considers the transaction open. Later commands in the session therefore fail,
+// instead of running outside the transaction.
 func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isResent bool, _ error) {
 	if isStarting(sess) {
 		return false, nil
@@ -70,7 +73,8 @@ func isStarting(sess *mongo.Session) bool {
 	return state.CanUint() && state.Uint() == uint64(session.Starting)
 }
 
-// AbortInDriverOnly aborts the transaction in the driver only: with an expired context, no command is sent.
+// AbortInDriverOnly makes the driver consider the transaction aborted, without contacting the server. It passes an expired
+// context, with which the driver sends no command.
 func AbortInDriverOnly(ctx context.Context, sess *mongo.Session) {
 	expired, cancel := context.WithDeadline(ctx, time.Now())
 	defer cancel()

@@ -16,7 +16,8 @@ type commitHooks struct {
 	funcs []func()
 }
 
-// WithCommitHooks returns the context for one attempt of a transaction in the session. Call committed once that attempt has committed.
+// WithCommitHooks returns the context for one attempt of a transaction in the session. That context collects the functions
+// that are passed to AfterCommit. Call committed to run them once the attempt has committed.
 func WithCommitHooks(ctx context.Context, session *mongo.Session) (_ context.Context, committed func()) {
 	hooks := &commitHooks{session: session}
 	return mongo.NewSessionContext(context.WithValue(ctx, commitHooksKey{}, hooks), session), func() {

@@ -23,7 +23,7 @@ import (
 type DurableCollection struct {
 	*mongo.Collection // for reads, and for writes to servers other than a standalone
 
-	standaloneColl *mongo.Collection // has the write concern for a standalone server; nil if that is the configured one
+	standaloneColl *mongo.Collection // for writes to a standalone; nil if the configured write concern suits a standalone
 	topology       *topologyCache
 	pool           *Pool
 	database       DurableDatabase
@@ -130,9 +130,11 @@ func (c *DurableCollection) write(ctx context.Context, send writeFunc) error {
 	return c.KnownRouting().WriteError(send(ctx, c.Collection))
 }
 
-// writeInSession sends a write to a server that was last seen to be a replica set member or a mongos. The session's
-// operation time shows whether that is still true, which saves a hello command. If send calls retireSession, the driver
-// never reuses the session, and the server lets it expire.
+// writeInSession sends a write to a server that was last seen to be a replica set member or a mongos. Only such servers put
+// an operation time in their replies. The write's session records that time, which confirms the topology without a hello
+// command.
+//
+// If send calls retireSession, the session is not returned to the driver's pool, and the server lets it expire.
 func (c *DurableCollection) writeInSession(ctx context.Context, send func(_ context.Context, _ *mongo.Collection, retireSession func()) error) error {
 	session, err := c.topology.client.StartSession(options.Session().SetCausalConsistency(false))
 	if err != nil {
@@ -149,11 +151,14 @@ func (c *DurableCollection) writeInSession(ctx context.Context, send func(_ cont
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():
 		c.topology.last.Store(&observedTopology{last.ServerInfo, sentAt})
-	case hasOperationTime, IsNotSent(err), IsOutcomeUnknown(err), IsCommandError(err): // the topology is unchanged, or the reply does not show it
+	// Either the topology is unchanged, or there is no reply that could show a change.
+	case hasOperationTime, IsNotSent(err), IsOutcomeUnknown(err), IsCommandError(err):
 	default: // the server has been restarted as a standalone, and may not have journaled the write
 		c.topology.last.Store(nil)
 		if journalErr := c.awaitJournal(ctx); journalErr != nil {
-			return errors.New("cannot confirm that the write is journaled: " + journalErr.Error()) // not wrapped, so that the outcome counts as unknown
+			// Do not wrap journalErr. If it matched ErrNotSent, for example, the caller would conclude that its own write was not
+			// applied.
+			return errors.New("cannot confirm that the write is journaled: " + journalErr.Error())
 		}
 	}
 	return err

@@ -27,8 +27,8 @@ func (c *DurableCollection) UpdateOne(ctx context.Context, filter, update any, o
 	return res, err
 }
 
-// UpdateUnordered sends updates in one unordered bulk write. If only the write concern fails, the error is a
-// [mongo.WriteException], because [mongo.IsTimeout] does not look into the error of a bulk write.
+// UpdateUnordered sends updates in one unordered bulk write. If only the write concern fails, it converts the error to a
+// [mongo.WriteException]. [mongo.IsTimeout] does not recognize a write concern timeout in a [mongo.BulkWriteException].
 func (c *DurableCollection) UpdateUnordered(ctx context.Context, updates []mongo.WriteModel) (*mongo.BulkWriteResult, error) {
 	res, err := c.BulkWrite(ctx, updates, options.BulkWrite().SetOrdered(false))
 	var bulk mongo.BulkWriteException

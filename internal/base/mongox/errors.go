@@ -117,8 +117,9 @@ func IsTransient(err error) bool {
 		errors.As(err, new(topology.ConnectionError)) || errors.As(err, new(*sharding.UnconfirmedError))
 }
 
-// WithoutRejectedWrites removes from a bulk write's error the writes that the server has definitely rejected. The
-// remaining error applies to the whole command, so it can be returned to every caller that had a write in the command.
+// WithoutRejectedWrites removes from a bulk write's error the writes that the server has definitely rejected. The remaining
+// error applies to the whole command, so it can be returned to every caller that had a write in the command. Otherwise one
+// caller could mistake another caller's duplicate key for its own.
 func WithoutRejectedWrites(err error) error {
 	var bulk mongo.BulkWriteException
 	if !errors.As(err, &bulk) {
@@ -150,9 +151,9 @@ func IsWriteConcernUnsatisfiable(err error) bool {
 // ErrNotSent marks a write that was never passed to the driver.
 var ErrNotSent = errors.New("write was not sent")
 
-// IsNotSent reports whether err means that a command never reached a server, for example because no
-// connection was available. An unsent retry by the driver does not count, because the driver then returns the
-// error of the first attempt.
+// IsNotSent reports whether err means that a command never reached a server, for example because no connection was
+// available. It is false if the driver sent the command once and could not send its retry, because the driver then returns
+// the error of the first attempt.
 func IsNotSent(err error) bool {
 	if err == nil { // errors.As would allocate
 		return false

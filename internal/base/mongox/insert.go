@@ -52,9 +52,11 @@ func insertUnordered(ctx context.Context, coll *mongo.Collection, docs []bson.Ra
 
 // InsertUnlessLocked is like InsertUnordered. ctx must not have a session.
 //
-// A transaction that has inserted one of the IDs blocks the whole command. InsertUnlessLocked looks for such a lock
-// once per interval. If it finds one, it interrupts the command and returns a *BlockedError. Behind a router it returns
-// the driver's error instead: shards insert in parallel, so no index separates the processed documents from the others.
+// An open transaction that has inserted one of the IDs blocks the whole command. InsertUnlessLocked checks for such a lock
+// once per interval. If it finds one, it interrupts the command and returns a *BlockedError.
+//
+// Behind a router it returns the driver's error instead. Shards insert in parallel, so documents after the locked one may
+// have been inserted too, and BlockedError.Index would be wrong.
 func (c *DurableCollection) InsertUnlessLocked(ctx context.Context, docs []bson.Raw, interval time.Duration) error {
 	if !c.hasTransactions(ctx) {
 		return c.InsertUnordered(ctx, docs)
@@ -71,13 +73,16 @@ func (c *DurableCollection) InsertUnlessLocked(ctx context.Context, docs []bson.
 		if locked < 0 {
 			return err
 		}
-		retireSession() // the kill may arrive at any later time, and must not hit the session's next user
+		// The killSessions command may still be in flight. If the driver reused the session, that command would kill an unrelated
+		// operation.
+		retireSession()
 		if !HasCode(err, CodeInterrupted) && !mongo.IsTimeout(err) || IsNotSent(err) || c.KnownRouting().IsSharded() {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lockCommandTimeout)
 		defer cancel()
-		if !c.isLocked(ctx, docs[locked]) { // the command may have continued before it ended
+		// If the lock is gone, the insert may have got past the locked document before it ended, so its position is unknown.
+		if !c.isLocked(ctx, docs[locked]) {
 			return err
 		}
 		return &BlockedError{locked, err}
@@ -88,8 +93,9 @@ func (c *DurableCollection) hasTransactions(ctx context.Context) bool {
 	return !c.IsStandalone(ctx) && c.topology.last.Load().isReplicated()
 }
 
-// interruptIfBlocked kills the insert's session whenever one of docs is locked. Killing one's own session needs no privilege.
-// Unlike after a timeout, the insert still gets the server's reply. stop returns the index of the last locked document, or -1.
+// interruptIfBlocked checks once per interval whether one of docs is locked, and if so kills the insert's session. Killing
+// one's own session needs no privilege. A killed insert still gets a reply from the server, whereas one that times out in
+// the client does not. stop ends the checks, and returns the index of the document that was last found locked, or -1.
 func (c *DurableCollection) interruptIfBlocked(ctx context.Context, sessionID bson.Raw, docs []bson.Raw, interval time.Duration) (stop func() int) {
 	running, endRunning := context.WithCancel(ctx)
 	result := make(chan int, 1)
@@ -123,18 +129,21 @@ func (c *DurableCollection) CanInterrupt(ctx context.Context) bool {
 // RefusesInterrupts reports whether CanInterrupt is known to be false. It sends no command.
 func (c *DurableCollection) RefusesInterrupts() bool { return c.topology.refusesKill.Load() }
 
-// killSession records whether the server supports the command, and ignores other errors.
+// killSession kills the session with the given ID, and records for CanInterrupt whether the server allows that. It ignores
+// other errors.
 func (c *DurableCollection) killSession(ctx context.Context, id []byte) {
 	const commandNotFound, commandNotSupported, notInStableAPI = 59, 115, 323
 	ctx, cancel := context.WithTimeout(ctx, lockCommandTimeout)
 	defer cancel()
-	// Encoded here, because the client's registry may alter values.
+	// Encode the command here, because custom encoders in the client's registry could alter its values.
 	command, _ := bson.Marshal(bson.D{{Key: "killSessions", Value: bson.A{bson.Raw(id)}}})
 	err := c.Database().Client().Database("admin").RunCommand(ctx, bson.Raw(command)).Err()
 	if HasCode(err, CodeUnauthorized, CodeAtlasError, commandNotFound, commandNotSupported, notInStableAPI) {
 		c.topology.refusesKill.Store(true)
 	}
-	if err == nil || IsRejection(err) || c.KnownRouting().IsSharded() { // a router waits for every shard, so it is asked only once
+	// Do not let CanInterrupt repeat a failed test behind a router. A router sends killSessions to every shard, so while a
+	// shard is down, every batch would wait for the test to time out.
+	if err == nil || IsRejection(err) || c.KnownRouting().IsSharded() {
 		c.topology.hasTriedKill.Store(true)
 	}
 }

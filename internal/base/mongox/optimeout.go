@@ -10,14 +10,19 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
-// A command on a silently dead connection waits until its deadline. So a command that is retried gets the timeout of one command
-// even if the deadline of its ctx is later. The code that retries marks the ctx, and WithOpTimeout obeys the mark.
+// A command on a silently dead connection waits until its deadline. If the caller's deadline is an hour away, the call
+// would hang for an hour, although a retry on another connection would succeed. Code that can retry therefore marks its
+// ctx. For a marked ctx, WithOpTimeout applies the timeout of one command even if the deadline is later.
 
-// Retrier counts the timeouts of one call. The zero value is ready to use. It is safe for concurrent use.
+// Retrier marks contexts for one retried call, and counts the commands of that call that have timed out. The zero value is
+// ready to use. It is safe for concurrent use.
 type Retrier struct{ timeouts atomic.Int64 }
 
-// retryMark applies only while a context has the same session, or without a session the same deadline. So it never reaches a handler, or
-// a call that a transaction's callback makes outside the transaction, although their contexts inherit it.
+// retryMark is the context value that says that the caller retries commands that time out. It applies only to a context
+// with the same session or, if there is no session, the same deadline.
+//
+// Other contexts inherit the value too, such as that of a handler, or of a call that a transaction's callback makes outside
+// the transaction. No loop retries their commands, so a short timeout would make them fail before their deadline.
 type retryMark struct {
 	retrier  *Retrier
 	deadline time.Time
@@ -45,26 +50,30 @@ func retrierOf(ctx context.Context) *Retrier {
 	return nil
 }
 
-// MarkRetried marks ctx for a loop that itself repeats each command that times out.
+// MarkRetried marks ctx so that each command gets the timeout of one command, even if ctx has a later deadline. Use it for
+// a loop that itself repeats the commands that time out.
 func MarkRetried(ctx context.Context) context.Context { return new(Retrier).mark(ctx) }
 
-// Try calls fn with a marked ctx. isCutShort reports whether fn has failed because of the mark, so that the caller must try again.
+// Try calls fn with a marked ctx. isCutShort reports whether fn has failed because a command exceeded the timeout that
+// WithOpTimeout gave it. The caller must then try again.
 func (r *Retrier) Try(ctx context.Context, fn func(context.Context) error) (isCutShort bool, err error) {
 	before := r.timeouts.Load()
 	err = fn(r.mark(ctx))
-	// If the driver has retried a command until its timeout, it can return the server's last error instead of a timeout.
+	// Accept any transient error, not only a timeout. If the driver has retried a command until its timeout, it can return the
+	// server's last error.
 	return r.timeouts.Load() > before && IsTransient(err), err
 }
 
-// Retry calls fn, which must be safe to repeat, until none of its commands is cut short. It calls fn once if ctx has no deadline,
-// has a session, or is already marked.
+// Retry calls fn again whenever one of its commands times out before ctx's deadline. fn must be safe to repeat. Retry calls
+// fn only once if ctx has no deadline, has a session, or is already marked by an outer retry loop.
 func Retry(ctx context.Context, fn func(context.Context) error) error {
 	deadline, hasDeadline := ctx.Deadline()
 	if !hasDeadline || mongo.SessionFromContext(ctx) != nil || retrierOf(ctx) != nil {
 		return fn(ctx)
 	}
 	for r := new(Retrier); ; {
-		// ctx.Err lags behind the deadline. A try in that gap would replace an unknown outcome with the error of an unsent command.
+		// Check the deadline too, because ctx.Err can still be nil just after it. A further try would then fail without sending
+		// its command. Its "not sent" error would hide that the previous try may have been applied.
 		if isCutShort, err := r.Try(ctx, fn); !isCutShort || ctx.Err() != nil || time.Until(deadline) <= 0 {
 			return err
 		}
@@ -82,18 +91,23 @@ func RetryValue[T any](ctx context.Context, fn func(context.Context) (T, error))
 
 type inHandlerKey struct{}
 
-// InHandler marks the context of a handler or step for RetryCall.
+// InHandler marks ctx as the context of an application's handler or step, whose calls RetryCall retries through an
+// election.
 func InHandler(ctx context.Context) context.Context {
 	return context.WithValue(ctx, inHandlerKey{}, true)
 }
 
-// InLibrary removes that mark. The library's own handlers can fail at no cost, and a locked execution must not hold them longer.
+// InLibrary undoes InHandler, for the library's own handlers. A failure of such a handler is harmless, because the handler
+// is retried. With RetryCall's longer timeout, an execution that a transaction has locked would occupy a worker four times
+// as long.
 func InLibrary(ctx context.Context) context.Context {
 	return context.WithValue(ctx, inHandlerKey{}, nil)
 }
 
-// RetryCall is like RetryValue, for a call that a handler can make. An election outlasts one command, and must not make the handler
-// fail. So a handler's ctx without a deadline gets the time for three tries, the last of which begins after the election.
+// RetryCall is like RetryValue, for a call that an application's handler can make, such as Load or Commit. An election can
+// take longer than opTimeout, and would then fail the handler's attempt. If a handler's ctx has no deadline, RetryCall
+// therefore allows time for three tries, of 1, 2 and 1 times opTimeout. With the default opTimeout, the last try begins
+// after the election.
 func RetryCall[T any](ctx context.Context, opTimeout time.Duration, fn func(context.Context) (T, error)) (T, error) {
 	if ctx.Value(inHandlerKey{}) == nil || mongo.SessionFromContext(ctx) != nil {
 		return RetryValue(ctx, fn)
@@ -103,10 +117,12 @@ func RetryCall[T any](ctx context.Context, opTimeout time.Duration, fn func(cont
 	return RetryValue(ctx, fn)
 }
 
-// WithOpTimeout applies the timeout d of one command, unless ctx has a deadline and no mark.
+// WithOpTimeout applies d, the timeout of one command. If ctx has a deadline and is not marked by a Retrier, it returns ctx
+// unchanged.
 //
-// Under a mark, successive tries get 1, 2, 1, 4, 1, 2, 1, 8... times d, so that a slow command can finish. If each try got twice as
-// long as the last, a pool with ten dead connections would cost 1,023 times d instead of 23.
+// For a marked ctx, successive tries get 1, 2, 1, 4, 1, 2, 1, 8... times d. The long tries let a slow command finish, and
+// the short ones get past dead connections quickly. If each try got twice as long as the last, a pool with ten dead
+// connections would cost 1,023 times d instead of 23.
 func WithOpTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	r := retrierOf(ctx)
 	if r == nil {
@@ -116,8 +132,10 @@ func WithOpTimeout(ctx context.Context, d time.Duration) (context.Context, conte
 	d *= time.Duration(try & -try)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() {
-		if time.Since(began) > d-d/10 { // the server ends a command shortly before the deadline
-			r.timeouts.CompareAndSwap(try-1, try) // concurrent commands count once
+		// Count a command that has used nearly all of d as timed out, because the server ends a command shortly before the
+		// deadline.
+		if time.Since(began) > d-d/10 {
+			r.timeouts.CompareAndSwap(try-1, try) // commands that time out concurrently count as one try
 		}
 		cancel()
 	}

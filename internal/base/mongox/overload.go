@@ -24,21 +24,23 @@ func IsOverloaded(err error) bool {
 	if err == nil {
 		return false
 	}
-	// The reply to a handshake is no mongo.ServerError.
+	// If the server rejects a connection's handshake, the error is a driver.Error, which HasCode does not recognize.
 	for cause, reply := err, (driver.Error{}); errors.As(cause, &reply); cause = reply.Wrapped {
 		if reply.Code == codeRequestRateExceeded || reply.Code == codeSystemOverloaded {
 			return true
 		}
 	}
 	var labeled mongo.LabeledError
-	// The driver puts the same label on every network error of a handshake.
+	// Ignore the label on a network error. The driver adds it to every network error of a handshake, even if the server is
+	// just down.
 	isLabeled := errors.As(err, &labeled) && labeled.HasErrorLabel("SystemOverloadedError") && !mongo.IsNetworkError(err)
 	return isLabeled || HasCode(err, codeRequestRateExceeded, codeSystemOverloaded)
 }
 
 const (
 	minOverloadDelay = 125 * time.Millisecond
-	// The driver sends a rejected command three times. With delays of 2 to 4 s, a loop that polled once a second adds no load.
+	// maxOverloadDoublings lets the delay grow to between 2 and 4 s. The driver sends each rejected command three times. With
+	// that delay, a loop that normally polls once a second therefore sends no more commands than usual.
 	maxOverloadDoublings = 4
 )
 
@@ -66,18 +68,22 @@ func (b *Backoff) Wait(ctx context.Context, err error, usual time.Duration) bool
 	return wait.For(ctx, delay)
 }
 
-// RetryWhileOverloaded calls send, which must be idempotent, again after each overload or cleared pool, until ctx is done.
+// RetryWhileOverloaded calls send, which must be idempotent. Until ctx is done, it calls send again whenever the server is
+// overloaded or the driver has cleared its connection pool.
 func RetryWhileOverloaded(ctx context.Context, send func() error) error {
 	return RetryTransient(ctx, 0, send)
 }
 
-// RetryTransient is like RetryWhileOverloaded, but during the given period it also retries after any other transient error. A worker passes
-// the duration of its lease, because work whose outcome is not stored is repeated, and counts as a crash.
+// RetryTransient is like RetryWhileOverloaded, but during the given period it also retries after any other transient error.
+//
+// A worker that stores a handler's result passes the duration of its lease. If the worker gave up sooner, a short outage
+// would lose the result. The handler would then run again, and its attempt would count as a crash.
 func RetryTransient(ctx context.Context, period time.Duration, send func() error) error {
 	var backoff Backoff
 	for began := time.Now(); ; {
 		err := send()
-		// A shed handshake or heartbeat makes the driver clear its pool, which fails the waiting commands without wrapping the cause.
+		// If an overloaded server rejects a handshake or a heartbeat, the driver clears its pool. The commands that were waiting
+		// for a connection then fail with an error that IsOverloaded does not recognize.
 		isPoolCleared := errors.As(err, new(driver.RetryablePoolError))
 		mayRetry := IsOverloaded(err) || isPoolCleared || IsTransient(err) && time.Since(began) < period
 		if !mayRetry || !backoff.Wait(ctx, err, minOverloadDelay) {

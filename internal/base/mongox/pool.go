@@ -14,13 +14,14 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// Pool keeps the writes of all DurableCollections from taking every connection of a client. The driver serves waiting
-// commands in order, so a lease renewal would otherwise queue behind the work that it protects. Pool imposes no limit
-// until LearnSize has read the client's pool size from a cursor. It is safe for concurrent use.
+// Pool keeps the writes of all DurableCollections from taking every connection of a client. The driver hands out
+// connections in order of arrival. Without a limit, a lease renewal would wait behind all queued writes, and the lease
+// could expire under load. Pool imposes no limit until LearnSize has read the client's pool size from a cursor. It is safe
+// for concurrent use.
 type Pool struct {
 	learn        sync.Once
 	slots        atomic.Pointer[poolSlots] // nil if there is no limit
-	abortResends chan struct{}             // a semaphore
+	abortResends chan struct{}             // a semaphore that limits concurrent resends of aborts
 
 	commitLatency              atomic.Int64 // moving average, in nanoseconds
 	openTransactions           atomic.Int64
@@ -55,7 +56,9 @@ func (p *Pool) LearnSize(cursor *mongo.Cursor) {
 }
 
 func (p *Pool) setSize(connections int) {
-	n := connections - min(spareConnections, connections/4) // in a tiny pool, a few writes that wait for a lock would stop all others
+	// Keep at most a quarter of the connections spare. Otherwise a tiny pool would allow so few writes that one or two,
+	// waiting for a lock, would stop all others.
+	n := connections - min(spareConnections, connections/4)
 	p.slots.Store(&poolSlots{make(chan struct{}, n), make(chan struct{}, n), make(chan struct{}, (n+1)/2)})
 }
 

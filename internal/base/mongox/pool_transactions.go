@@ -8,7 +8,7 @@ import (
 
 const (
 	commandsPerTransaction = 3                      // two writes and the commit, for a transaction that publishes an event
-	maxCommitLatency       = 250 * time.Millisecond // limits the effect of a commit that has waited for an election
+	maxCommitLatency       = 250 * time.Millisecond // caps a sample, so that one commit during an election does not skew the average
 	backlogMemory          = time.Second
 )
 
@@ -19,8 +19,9 @@ func (p *Pool) RecordCommit(took time.Duration) {
 	p.commitLatency.CompareAndSwap(mean, mean+(int64(min(took, maxCommitLatency))-mean)/8) // may drop a concurrent sample
 }
 
-// RecordBacklog halves the limit of AdmitTransaction for the next second. An outbox.Bus sends one claim at a time, so
-// on a busy server it falls behind if every connection publishes events in a transaction.
+// RecordBacklog halves the limit of AdmitTransaction for the next second. An outbox.Bus calls it when deliveries pile up. A
+// bus sends one claim at a time, so if publishers used every connection of a busy server, they would store events faster
+// than the bus can claim them.
 func (p *Pool) RecordBacklog() {
 	now := time.Now()
 	p.backlogSeenAt.Store(&now)
@@ -29,7 +30,8 @@ func (p *Pool) RecordBacklog() {
 // AdmitTransaction waits until a transaction may begin, or returns ctx's error. Without a limit, each command of each
 // transaction would queue for a connection behind all others, and under overload none would finish in time.
 //
-// A transaction counts toward the limit only for the usual duration of its commands, so a slow callback holds up no others.
+// A transaction counts toward the limit only for the time that its commands usually take. Otherwise callbacks that are slow
+// for another reason, such as an HTTP call, would block other transactions while connections are idle.
 func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error) {
 	slots := p.slots.Load()
 	if slots == nil {
@@ -54,8 +56,9 @@ func (p *Pool) AdmitTransaction(ctx context.Context) (release func(), err error)
 	return func() { timer.Stop(); releaseBoth(); p.openTransactions.Add(-1) }, nil
 }
 
-// decayCommitLatency halves the recorded latency for each idle second, so that one burst does not slow the next. It
-// keeps at least a sixteenth, because a latency of zero would admit every transaction.
+// decayCommitLatency halves the recorded latency for each idle second. Otherwise the high latency of one burst would make
+// the transactions of the next burst hold their slots too long. It keeps at least a sixteenth, because with a latency of
+// zero, every slot would be freed at once and the limit would have no effect.
 func (p *Pool) decayCommitLatency() {
 	if at := p.committedAt.Swap(nil); at != nil {
 		p.commitLatency.Store(p.commitLatency.Load() >> min(time.Since(*at)/time.Second, 4))

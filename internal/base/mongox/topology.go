@@ -49,9 +49,9 @@ func IsStandalone(ctx context.Context, client *mongo.Client) (bool, error) {
 	return server.Standalone, err
 }
 
-// topologyTTL is how long the client trusts its knowledge of whether the server is a standalone, which decides
-// the write concern. A standalone needs longer than this to restart as a replica set primary, so no write uses
-// an outdated answer.
+// topologyTTL is how long the client trusts its knowledge of whether the server is a standalone. If a standalone became a
+// replica set unnoticed, writes would still use w: 1, and a failover could roll them back. A standalone needs longer than
+// topologyTTL to restart as a primary, so no write uses an outdated answer.
 const topologyTTL = time.Second
 
 type topologyCache struct {
@@ -108,7 +108,9 @@ func (c *topologyCache) isStandalone(ctx context.Context) (bool, error) {
 			c.chosen.CompareAndSwap(nil, &routing)
 			c.last.Store(&observedTopology{server, sentAt})
 			return server.Standalone, nil
-		case last != nil && !last.Standalone: // assume it is still a replica set, rather than fail a command that the driver could retry
+		// The hello failed, perhaps during an election. Assume that the server is still not a standalone, rather than fail a
+		// command that the driver could retry.
+		case last != nil && !last.Standalone:
 			return false, nil
 		case IsRejection(err):
 			// The server rejected the hello command. Answering "not standalone" is safe: the caller's write

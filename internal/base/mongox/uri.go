@@ -53,7 +53,7 @@ func describeURIError(uri string, err error) string {
 		return "missing or invalid value for readPreference; only a mode other than primary takes tags or maxStalenessSeconds"
 	case strings.Contains(text, "SASLprepping password"):
 		return "the password has a character that SCRAM-SHA-256 forbids, such as a control character"
-	case strings.Contains(text, `"ENVIRONMENT"`): // little or nothing precedes the first quote
+	case strings.Contains(text, `"ENVIRONMENT"`): // cutting this text at its first quote, as below, would leave no reason
 		return "the authMechanismProperties or the user name do not suit the ENVIRONMENT of MONGODB-OIDC"
 	}
 	text, _, _ = strings.Cut(text, `"`)
@@ -79,8 +79,9 @@ func describeFile(uri, path string) string {
 	return name + " " + strconv.Quote(path)
 }
 
-// HideAmbiguousHost replaces the text of a failure to connect if uri has a second @. The driver may then have taken
-// part of the password for the host. A server's error is returned unchanged, unless it quotes the database name.
+// HideAmbiguousHost replaces the text of a connection error if uri has more than one @. If a password contains an unescaped
+// @, the driver takes the rest of the password for the host, and its error would print that part. A server's error is
+// returned unchanged, unless it quotes a database name that may also be part of the password.
 func HideAmbiguousHost(uri string, err error) error {
 	database := URIDatabase(uri)
 	quotesDatabase := strings.Contains(database, "@") && strings.Contains(err.Error(), database)
@@ -94,7 +95,8 @@ func HideAmbiguousHost(uri string, err error) error {
 	return hidden
 }
 
-// hiddenHostError does not wrap the driver's error, because error trackers print every error of a chain.
+// hiddenHostError is the error that HideAmbiguousHost returns. It does not wrap the driver's error, because an error
+// tracker that prints every error of a chain would reveal part of the password.
 type hiddenHostError struct {
 	matches func(target error) bool
 	cause   error // the code and labels of a command's error, or nil

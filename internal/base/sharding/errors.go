@@ -8,8 +8,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// finalCodes are the codes of write errors that describe the document or the statement. A router reports a lost
-// shard as a write error too, under many codes, so no other code proves that a write failed.
+// finalCodes are the codes of write errors that prove that a write was not applied, because they describe a fault in the
+// document or the statement. Other codes prove nothing. A router that loses contact with a shard also reports a write
+// error, under one of many codes, although the shard may have applied the write.
 var finalCodes = []int{
 	2, 9, 14, 15, 28, 40, // BadValue, FailedToParse, TypeMismatch, Overflow, PathNotViable, ConflictingUpdateOperators
 	13,         // Unauthorized

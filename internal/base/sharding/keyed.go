@@ -34,20 +34,22 @@ func (*router) Target(filter bson.D, field string, values []any) bson.D {
 
 func (direct) IDHint() any { return nil }
 
-// IDHint keeps the planner from scanning all documents that share a value of the shard key.
+// IDHint selects the _id index. Target adds the shard key to the filter, so the planner could otherwise choose an index on
+// that key, and scan all documents that share its value.
 func (*router) IDHint() any { return bson.D{{Key: "_id", Value: 1}} }
 
 func (direct) UpdateInSteps(ctx context.Context, coll *mongo.Collection, steps ...[]mongo.WriteModel) (int64, error) {
 	return bulkUpdate(ctx, coll, slices.Concat(steps...))
 }
 
-// UpdateInSteps sends one unordered command per step. A router runs an ordered command one shard at a time, and
-// waits for a majority whenever the next statement belongs to another shard.
+// UpdateInSteps sends one unordered command per step. A single ordered command would be slow: a router runs it on one shard
+// at a time, and waits for a majority whenever the next statement belongs to another shard.
 func (r *router) UpdateInSteps(ctx context.Context, coll *mongo.Collection, steps ...[]mongo.WriteModel) (matched int64, err error) {
 	for _, step := range steps {
 		n, err := bulkUpdate(ctx, coll, step, options.BulkWrite().SetOrdered(false))
 		switch {
-		case err != nil && mongo.SessionFromContext(ctx) != nil: // only the commit decides a transaction's outcome
+		// In a transaction, do not report the write as unconfirmed, because only the commit decides whether it is applied.
+		case err != nil && mongo.SessionFromContext(ctx) != nil:
 			return 0, err
 		case err != nil:
 			return 0, r.WriteError(err)
@@ -77,7 +79,8 @@ func AwaitingLateCommits(ctx context.Context, client *mongo.Client, read func(co
 		return err
 	}
 	defer session.EndSession(ctx)
-	// The server waits if a read has an afterClusterTime, however early.
+	// Any operation time makes the driver send afterClusterTime. The server then waits for prepared transactions, however
+	// early that time is.
 	if err := session.AdvanceOperationTime(&bson.Timestamp{T: 1}); err != nil {
 		return err
 	}

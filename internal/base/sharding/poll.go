@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// Poll is a find command that looks for work. Its results may be cut off at 16 MiB.
+// Poll is a find command that queries for due work. Its results may be cut off at 16 MiB.
 type Poll struct {
 	Coll               *mongo.Collection
 	ReadConcern        string // level, such as "majority"
@@ -23,8 +23,8 @@ type Poll struct {
 	ReadAll func(context.Context) ([]bson.Raw, error)
 }
 
-// Poll falls back to a plain find after an error. That find is retried by the driver, and also serves MongoDB
-// 6.0, which cannot combine a timeout with partial results.
+// Poll runs q with a short timeout, and accepts partial results. After an error it falls back to a plain find, which the
+// driver retries. The fallback also covers MongoDB 6.0, which cannot combine a timeout with partial results.
 func (r *router) Poll(ctx context.Context, q Poll) (docs []bson.Raw, partial bool, err error) {
 	driverCtx, cancel := hideDeadline(ctx)
 	reply, err := q.Coll.Database().RunCommand(driverCtx, q.command(r.pollTimeouts.next())).Raw()
@@ -44,7 +44,7 @@ func (r *router) Poll(ctx context.Context, q Poll) (docs []bson.Raw, partial boo
 
 func (r *router) IsDegraded() bool { return r.pollTimeouts.isDegraded() }
 
-// command returns the find command, because the driver's Find cannot set maxTimeMS.
+// command builds the find command by hand, because the driver's Find cannot set maxTimeMS.
 func (q Poll) command(timeout time.Duration) bson.D {
 	command := bson.D{
 		{Key: "find", Value: q.Coll.Name()}, {Key: "filter", Value: q.Filter},
@@ -61,8 +61,8 @@ func (q Poll) command(timeout time.Duration) bson.D {
 	return command
 }
 
-// hideDeadline returns a context that ends with ctx, but from which the driver derives no maxTimeMS. The server
-// rejects a command that has the field twice.
+// hideDeadline returns a context that ends with ctx, but has no deadline. From a deadline, the driver would add a second
+// maxTimeMS to the poll's command, and the server would reject that command.
 func hideDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	hidden, cancel := context.WithCancel(clientTimeoutApplied{context.WithoutCancel(ctx)})
 	stop := context.AfterFunc(ctx, cancel)

@@ -10,11 +10,12 @@ const (
 	degradedPollTimeout = 100 * time.Millisecond
 	minLongPollTimeout  = time.Second
 	maxLongPollTimeout  = 8 * time.Second // below the default timeout of a command
-	longPollSpacing     = 5               // a long poll starts at most once per this many times its timeout
+	longPollSpacing     = 5               // the interval between long polls, as a multiple of their timeout
 )
 
 // pollTimeouts chooses how long a poll waits for the shards. While a shard does not answer, every poll takes its whole
-// timeout, so the timeout is shortened. The shard may only be slow, so an occasional poll gets a long timeout.
+// timeout and delays the work on the other shards, so the timeout is shortened. An occasional poll gets a long timeout
+// instead. Otherwise a shard that is only slow would never answer in time, and its work would never be found.
 type pollTimeouts struct {
 	now func() time.Time
 

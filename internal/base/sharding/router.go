@@ -37,15 +37,17 @@ func (*router) Barrier(filters []bson.D) []mongo.WriteModel {
 	return models
 }
 
-// WholeTransactionReader uses linearizable reads. Shards commit their parts of a transaction at different
-// times, and a local or majority read does not wait for a late one. A snapshot read would, but it reads at the
-// router's time, and so can miss a write that another router has just acknowledged. For any filter, and also for a getMore,
-// a shard reads its latest data, waits for prepared transactions, and then has a majority confirm a no-op write. So each
-// document is current, but those of one reply need not be from one instant.
+// WholeTransactionReader uses linearizable reads. Shards commit their parts of a transaction at different times, so a local
+// or majority read could miss a part that its shard is still committing. A snapshot read would wait for that part. But it
+// reads at its router's time, and so can miss a write that another router has just acknowledged.
 //
-// MongoDB's manual guarantees this only for a filter that identifies one document. Batched reads rely on the implementation, which does
-// not examine the filter: see waitForLinearizableReadConcern in the server's read_concern_mongod.cpp. They need no common instant,
-// because loads are independent of each other and checkpoints never change.
+// MongoDB's manual guarantees a linearizable read only for a filter that identifies one document. Batched reads rely on the
+// implementation, which does not examine the filter: see waitForLinearizableReadConcern in the server's
+// read_concern_mongod.cpp. For any find or getMore, a shard reads its latest data, waits for prepared transactions, and
+// then has a majority confirm a no-op write.
+//
+// Each document is therefore current, but the documents of one reply need not be from one instant. That is enough, because
+// the loads in a batch are independent of each other, and checkpoints never change.
 func (*router) WholeTransactionReader(coll *mongo.Collection) *mongo.Collection {
 	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 }

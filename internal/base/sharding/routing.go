@@ -37,8 +37,8 @@ type Routing interface {
 	// transaction, and no write that can be rolled back. Do not use the result in a session.
 	WholeTransactionReader(coll *mongo.Collection) *mongo.Collection
 
-	// IsSharded reports whether commands go through a router. One command can then reach several shards, which
-	// work in parallel and fail independently, and all unsharded collections load the same shard.
+	// IsSharded reports whether commands go through a router. One command can then reach several shards, which work in
+	// parallel and fail independently. All unsharded collections are on the same shard.
 	IsSharded() bool
 }
 

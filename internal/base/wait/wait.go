@@ -34,7 +34,7 @@ func Detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	return DetachWithGrace(ctx, 0)
 }
 
-// DetachWithGrace is like Detach, but the context ends later by grace.
+// DetachWithGrace is like Detach, but if a limit is set, the context is cancelled only after the further delay grace.
 func DetachWithGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	limit, limited := ctx.Value(keyOfCtxThatEndsCancelGrace{}).(context.Context)
 	if !limited {
@@ -60,7 +60,8 @@ func WithDefaultTimeout(ctx context.Context, d time.Duration) (context.Context, 
 	return context.WithTimeout(ctx, d)
 }
 
-// WithLastProblem adds the reason why a wait went on, if there is one, to the error of its ctx.
+// WithLastProblem returns ctxErr, the error of a context that ended a wait, with the text of the last error that occurred
+// during that wait. If problem is empty, it returns ctxErr unchanged.
 func WithLastProblem(ctxErr error, problem string) error {
 	if problem == "" {
 		return ctxErr
