@@ -235,7 +235,7 @@ func testSplitEnds(f *splitFleet) {
 	f.requireStored("BUSY", 0, 0)
 }
 
-// testReleaseRepairsSplitLimit follows docs/compatibility.md#downgrading.
+// testReleaseRepairsSplitLimit follows docs/upgrading.md#downgrading.
 func testReleaseRepairsSplitLimit(f *splitFleet) {
 	f.enqueue("busy-1", "busy-2", "busy-3")
 	f.drainNew()
