@@ -127,32 +127,34 @@ var leaseTests = tests{
 			b.create(t, numberedIDs("e-", items)[i], emit("x"))
 		}
 		var completed sync.Map
-		var twice atomic.Int64
-		store := b.newStore(t, func(cfg *mongostore.Config) { cfg.Clock = nil })
-		ctx, stop := context.WithTimeout(t.Context(), 60*time.Second)
+		var twice, stalls, lost atomic.Int64
+		ctx, stop := context.WithTimeout(t.Context(), mongotest.Timeout)
 		defer stop()
 		var wg sync.WaitGroup
 		for w := range claimers {
 			wg.Go(func() {
 				for ctx.Err() == nil {
-					leases, err := store.Claim(ctx, mongostore.ClaimOptions{Limit: 3, LeaseFor: 5 * time.Millisecond})
+					leases, err := b.store.Claim(ctx, mongostore.ClaimOptions{Limit: 3, LeaseFor: 5 * time.Millisecond})
 					if !assertNoError(t, err) {
 						return
 					}
-					left, err := store.Stats(ctx)
+					left, err := b.store.Stats(ctx)
 					if !assertNoError(t, err) || left.Pending == 0 {
 						return
 					}
 					for _, l := range leases {
-						if w%2 == 0 {
-							<-time.After(6 * time.Millisecond) // longer than the lease
+						// Without the bound, the claimers could take each other's leases forever.
+						if w%2 == 0 && stalls.Add(1) <= 2*items {
+							b.clock.Advance(6 * time.Millisecond) // longer than the lease
 						}
-						switch err := store.Complete(ctx, l); {
+						switch err := b.store.Complete(ctx, l); {
 						case err == nil:
 							if _, had := completed.LoadOrStore(l.ExecutionID, true); had && len(l.Outbox) > 0 {
 								twice.Add(1)
 							}
-						case !errors.Is(err, mongostore.ErrLeaseLost):
+						case errors.Is(err, mongostore.ErrLeaseLost):
+							lost.Add(1)
+						default:
 							assertNoError(t, err)
 						}
 					}
@@ -162,6 +164,7 @@ var leaseTests = tests{
 		wg.Wait()
 		require.NoError(t, ctx.Err())
 		require.Zero(t, twice.Load(), "each item is completed once")
+		t.Logf("%d completions came after another claim", lost.Load())
 	},
 
 	"ClockSkewCausesNoDoubleCompletion": func(t *testing.T, b *bundle) {
