@@ -35,8 +35,9 @@
 //
 // # Delivery
 //
-// A handler may receive an event more than once, after a crash or a lost lease. Either deduplicate by event ID, or set
-// [SubscribeOptions].Transactional, which commits the handler's database writes exactly once.
+// Delivery is at least once: after a crash or a lost lease, a handler may receive an event again. Either deduplicate by
+// event ID, or set [SubscribeOptions].Transactional, so that the writes that the handler makes with its ctx commit exactly
+// once.
 //
 // Each handler receives the events of a key one at a time and in commit order, across all processes. Events without a key
 // are unordered.

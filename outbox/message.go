@@ -229,7 +229,8 @@ func validateText(field, s string, minLen, maxLen int) error {
 	return nil
 }
 
-// encodeJSON returns v as compact JSON without HTML escaping. It rejects a value that could not be decoded again unchanged.
+// encodeJSON returns v as compact JSON without HTML escaping. It rejects invalid UTF-8, unpaired surrogates, and nesting
+// that is too deep to decode.
 func encodeJSON(v any) (string, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)

@@ -222,7 +222,7 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
 		return false
 	// The callback has committed or aborted the transaction itself. Retry only after an abort, or the writes would commit
-	// twice. The driver returns ErrAbortTwice only in that case.
+	// twice. AbortTransaction returns ErrAbortTwice only if the transaction was aborted.
 	case !txn.session.TransactionRunning():
 		return errors.Is(txn.session.AbortTransaction(ctx), session.ErrAbortTwice) //nolint:staticcheck // see the import of package session
 	case txn.store.routing().IsSharded(), mongox.IsOverloaded(err), ctx.Err() != nil:

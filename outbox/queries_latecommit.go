@@ -150,8 +150,8 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 // read would let event 2 run first.
 //
 // One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can be
-// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues covers
-// those cases.
+// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues queries
+// for that delivery, but can miss one whose status changes twice between its three reads.
 func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d storedDelivery) (bool, error) {
 	if d.sequence <= 1 {
 		return false, nil

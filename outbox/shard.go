@@ -7,8 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/shardkey"
 )
 
-// Shard does what Setup does, and shards the collections: events and keys by {_id: "hashed"}, and deliveries by {key:
-// "hashed"}. The deliveries of one Message.Key are therefore on one shard, and so are all deliveries without a key.
+// Shard does what Setup does, and shards the collections: events and keys by {_id: "hashed"}, and deliveries by
+// {key: "hashed"}. The deliveries of one Message.Key are therefore on one shard, and so are all deliveries without a key.
 //
 // The collections may hold data and be in use. Shard is idempotent and safe to call from many processes at once. After an
 // interruption, call it again to continue. It needs more privileges than Setup; see docs/reference.md#privileges.

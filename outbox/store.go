@@ -93,7 +93,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	db := client.Database(cfg.Database, options.Database().
 		SetWriteConcern(majorityWriteConcern()).
 		SetReadPreference(readpref.Primary()).
-		// Local reads are enough, although they can return data that a failover rolls back. A claim leases a delivery with a
+		// Most reads can be local, although they may return data that a failover rolls back. A claim leases a delivery with a
 		// majority write before it uses the delivery, which makes all earlier writes on that shard durable. An event on another
 		// shard is durable before its delivery is visible.
 		SetReadConcern(readconcern.Local()).

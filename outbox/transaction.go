@@ -34,7 +34,7 @@ const (
 //
 // fn may run more than once, so its side effects outside the transaction must be safe to repeat. After a write conflict, fn
 // is retried until ctx is done, or for 120 s if ctx has no deadline. fn must return any server error that it gets, wrapped
-// or not.
+// or not. An error that does not come from MongoDB is not retried.
 //
 // If fn fails and is not retried, Transaction returns fn's error and commits nothing. It can also return:
 //   - ErrUnknownOutcome if the commit was still unconfirmed 2 s after ctx was done, or if a mongos rejected it. The

@@ -59,9 +59,9 @@ func (s Updates) Probe(ctx context.Context, u Update) error {
 // document, but it does say which failed. The update is therefore made to fail if nothing matches: it becomes
 // an upsert whose insert illegally changes _id.
 //
-// An updateMany would cost less CPU, because it is not a retryable write, of which the server keeps a record. But more lost
-// replies would then end in an unknown outcome. If an execution is deleted or gets eight more commits after a lost reply,
-// only the server's record still proves that the commit was applied.
+// The server keeps a record of each retryable write, which costs CPU. An updateMany would be cheaper, but is not retryable,
+// so more lost replies would end in an unknown outcome. If an execution is deleted or gets eight more commits after a lost
+// reply, only the server's record still proves that the commit was applied.
 func (u Update) toBulkWriteModel() mongo.WriteModel {
 	start, update := bsoncore.AppendDocumentStart(make([]byte, 0, len(u.Change)+32))
 	update = append(update, u.Change[4:len(u.Change)-1]...)

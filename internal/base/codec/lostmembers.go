@@ -62,7 +62,7 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 	return "", false
 }
 
-// describeMember returns the path segment (".name" or "[]") and the Go type of the named member of type t. Both t and memberType are nil if
+// describeMember returns the path segment (".name" or "[]") and the Go type of the named member of type t. A nil t or memberType means that
 // the type is unknown.
 func describeMember(t reflect.Type, name string) (step string, memberType reflect.Type) {
 	if t != nil {

@@ -98,8 +98,8 @@ func InHandler(ctx context.Context) context.Context {
 }
 
 // InLibrary undoes InHandler, for the library's own handlers. A failure of such a handler is harmless, because the handler
-// is retried. With RetryCall's longer timeout, an execution that a transaction has locked would occupy a worker four times
-// as long.
+// is retried. With RetryCall's longer timeout, an execution that a transaction has locked would only occupy the worker for
+// longer.
 func InLibrary(ctx context.Context) context.Context {
 	return context.WithValue(ctx, inHandlerKey{}, nil)
 }

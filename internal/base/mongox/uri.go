@@ -80,7 +80,7 @@ func describeFile(uri, path string) string {
 }
 
 // HideAmbiguousHost replaces the text of a connection error if uri has more than one @. If a password contains an unescaped
-// @, the driver takes the rest of the password for the host, and its error would print that part. A server's error is
+// @, the driver may take part of the password for the host, and its error would print that part. A server's error is
 // returned unchanged, unless it quotes a database name that may also be part of the password.
 func HideAmbiguousHost(uri string, err error) error {
 	database := URIDatabase(uri)

@@ -38,7 +38,7 @@ type Routing interface {
 	WholeTransactionReader(coll *mongo.Collection) *mongo.Collection
 
 	// IsSharded reports whether commands go through a router. One command can then reach several shards, which work in
-	// parallel and fail independently. All unsharded collections are on the same shard.
+	// parallel and fail independently. A database's unsharded collections all put their load on one shard.
 	IsSharded() bool
 }
 
