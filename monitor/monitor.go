@@ -37,7 +37,7 @@ type Options struct {
 	// BulkActions also lets operators cancel or resume all runs that match a filter, after a preview. It has no effect without Actions.
 	BulkActions bool
 	// RepairActions also lets operators rewind a paused run and resolve its pending steps, after a preview. A repair needs a pause, so
-	// they can also pause and resume runs other than schedules. It has no effect without Actions.
+	// they can also pause and resume runs, except the schedules of flow.Workflow.Schedule. It has no effect without Actions.
 	// A rewind repeats effects; see flow.Engine.Rewind.
 	RepairActions bool
 	// Payload returns the text to show for stored application data, so that you can redact or format it. It

@@ -40,7 +40,8 @@ func (m *monitor) checkForOptionalTabs(ctx context.Context) {
 	if m.runs == nil || !m.executionIndexesExist.Load() || m.schedulesExist.Load() {
 		return
 	}
-	// Check at most once a minute. Most queues have no schedule, and would otherwise pay for these queries on every page.
+	// Check at most once a minute. Most queues have no schedule, and would otherwise pay for these queries on every page. Only the overview
+	// checks every time.
 	if minute := m.now().Unix() / 60; m.schedulesCheckedInMinute.Swap(minute) != minute {
 		schedules, _ := m.runs.queries.Schedules(ctx)
 		m.noteSchedules(ctx, len(schedules))

@@ -80,9 +80,9 @@ func (t *completionTable) fill(script, separator, caseFormat string) string {
 }
 
 // Each script finds the subcommand among the typed words, and offers its flags or arguments. It offers nothing for the value of a flag, or
-// after "--". The script for bash also skips "=" and the word after it, because bash splits "-db=shop" into three words.
+// after "--".
 
-// Bash splits "-db=shop" into three words.
+// bashCompletion also skips "=" and the word after it, because bash splits "-db=shop" into three words.
 const bashCompletion = `_mongostore() {
   local current=${COMP_WORDS[COMP_CWORD]} command='' is_value='' word flags='' args='@COMMANDS@'
   COMPREPLY=()

@@ -245,8 +245,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// explainCancellation says which call of an unfinished run has returned ErrCancelled, and what to do if the run does not end. It returns ""
-// if no call has.
+// explainCancellation says which call of an unfinished run has received the cancellation, and what to do if the run does not end. It
+// returns "" if no call has, or if the run is already undoing its actions.
 func (a *app) explainCancellation(id, status string, run *runformat.State) string {
 	if reason := run.ExplainCancellation(status); reason != "" {
 		return reason + "; if a step keeps failing, see `mongostore help resolve`; to stop the run without undoing its effects, use " +

@@ -12,7 +12,6 @@ import (
 
 // queueCheckPrefix begins the names of the checks that doctor repeats for each queue if no flag selects a store. Without it, a script that
 // reads the check "work" would get the findings of all queues mixed with those of the execution store.
-
 const queueCheckPrefix = "queue-"
 
 // findQueues sets x.queueNames and x.queues from x.collections.

@@ -111,7 +111,8 @@ func summarizeError(text string) string {
 	return truncate(line, maxRunes)
 }
 
-// checkSchedules reports the schedules that start no runs. It is left out if the queue has no schedules.
+// checkSchedules reports the schedules of Workflow.Schedule that start no runs. It is left out if the queue has none. It does not read the
+// editable schedules of cron.Register, of which a queue may have very many.
 func checkSchedules(ctx context.Context, x *checkup) error {
 	if !x.useFlow || !x.hasExecutionsCollection() {
 		return errNotApplicable

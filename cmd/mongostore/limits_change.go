@@ -115,8 +115,8 @@ func parseAllowance(flagName, text string) (*int, error) {
 	return &n, nil
 }
 
-// applyTo returns q with the edit applied. An override replaces the whole quota, so it must start from the current one. Otherwise `limits
-// set -rate 5` would also remove the limit on concurrency.
+// applyTo returns q with the edit applied. An override replaces the whole quota, so it must start from the current one. Otherwise
+// `limits set -rate 5` would also remove the limit on concurrency.
 func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 	if e.concurrency != nil {
 		q.Concurrency = *e.concurrency
