@@ -16,8 +16,7 @@ import (
 )
 
 // Commit writes exe and all of ch in one atomic update, and increments exe's Version. The update applies only if the
-// stored version equals that Version. Version 0 creates the execution. Commit joins an open transaction in ctx. Most
-// callers want [Store.Update].
+// stored version equals that Version. Version 0 creates the execution. Most callers want [Store.Update].
 //
 // After a conflict, load the execution and make your change again, unless the *ConflictError has Own set: your earlier
 // call was then applied. After ErrUnknownOutcome or a driver error, repeat the call with the same exe and ch, without
@@ -25,6 +24,9 @@ import (
 //
 // Commit records ch.Processed, but does not reject a duplicate event. Load with [Store.LoadForEvent], and skip the
 // commit if the event was seen.
+//
+// Commit joins an open transaction in ctx, and then increments Version at once and retries nothing. Load inside the
+// transaction's callback, and discard exe after an abort.
 //
 // Returns ErrConflict if another writer committed first. The error also matches ErrExists if a first commit finds an
 // existing execution, and ErrNotFound if the execution was deleted.

@@ -203,7 +203,8 @@ func (l *Lease) validate() error {
 // again. Returns ErrInvalid if l has no ExecutionID or Token, or if ctx has an open transaction.
 //
 // May return ErrUnknownOutcome if the server's reply is lost and l.Until has passed or is zero. The lease has then
-// ended, but the document does not show whether this call or a later holder ended it.
+// ended, but the document does not show whether this call or a later holder ended it. If the read that follows a lost
+// reply fails, Complete returns the driver's error, although the update may have been applied.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
 		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}

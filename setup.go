@@ -22,8 +22,8 @@ import (
 // processes at once. It logs a warning if the settings that processes must agree on differ from those of the last
 // Setup; see Config.
 //
-// Without Setup the store works, more slowly, but nothing checks the collation. With a case-insensitive one, a call for
-// ID "a" may find or delete execution "A".
+// Without Setup the store works, more slowly, but it does not check the collation. With a case-insensitive one, a call
+// for ID "a" may find or delete execution "A".
 //
 // Building indexes takes minutes for millions of documents. Config.OpTimeout does not limit the build. A deadline of
 // ctx or the client's Timeout does, and the server then discards the partial indexes. See docs/operations.md#setup.
