@@ -56,7 +56,7 @@ func RegisterAction[In, Out any](
 			return payload{}, err
 		}
 		result, err := encodeAs[Out](e, runID, "result", out, maxStepResultBytes)
-		if err != nil { // keep only the text, because a Permanent error of a Codec would mean that the action has had no effect
+		if err != nil { // keep only the text; if a Codec returned Permanent, a successful action would count as failed and never be undone
 			return payload{}, errors.New(err.Error())
 		}
 		return result, nil

@@ -41,8 +41,8 @@ func Keep(c *Context) {
 	a.reportKeep(cp)
 }
 
-// reportKeep lets Options.Interceptor trace a stored Keep. The interceptor does not wrap the insert, because its failure must not lead
-// to the refund of an order that has shipped.
+// reportKeep lets Options.Interceptor trace a Keep that is already stored. If the interceptor wrapped the insert instead, its failure could
+// prevent the Keep, and the run could refund an order that has shipped.
 func (a *activation) reportKeep(cp *checkpoint) {
 	if a.opts.Interceptor == nil {
 		return

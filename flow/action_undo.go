@@ -61,8 +61,8 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	return c.undoActions()
 }
 
-// commitDecision stores the outcome and the actions to undo. The commit fails if the lease was lost. Without it, a deploy could let the
-// function succeed after a refund, and ship the order.
+// commitDecision stores the run's outcome and the actions to undo, before the first undo. The commit fails if the lease was lost. Without
+// the stored decision, a deploy could make the function succeed after a refund, and ship the order.
 func (c *Context) commitDecision(steps []string, o outcome) {
 	a := c.activation
 	c.flushPipeline()

@@ -198,7 +198,8 @@ func isClosed(c <-chan struct{}) bool {
 func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	// Add reports false for a duplicate, which must not count twice. But an awaited child's result may be in the history and not yet counted.
+	// Add returns false for a checkpoint that is already in the history, which must not be counted twice. The exception is an awaited child's
+	// result, which can be in the history before it has been counted.
 	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited {
 		a.position.countNewCheckpointLocked()
 	}

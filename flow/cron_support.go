@@ -67,7 +67,7 @@ func (cronSupport) TakeSignals(c *Context, take func(unread []signal, readAt tim
 		return ErrCancelled
 	}
 	unread, now := slices.Clone(r.Signals), a.now()
-	for i := range unread { // otherwise a sender whose clock is a year ahead would silence the schedule for a year
+	for i := range unread { // cap each time at now, or a sender whose clock is a year ahead would stop the schedule for a year
 		unread[i].At = wait.EarlierDeadline(unread[i].At, now)
 	}
 	if taken := take(unread, readAt); taken > 0 {

@@ -55,7 +55,7 @@ type Description struct {
 	MissingCheckpoints int
 
 	generation generationID
-	keysByCall map[string]string // of the calls that have a checkpoint
+	keysByCall map[string]string // the idempotency keys of the calls that have a checkpoint
 }
 
 // ActionInfo describes a call of Action.Do.

@@ -23,6 +23,7 @@
 // # Rules of determinism
 //
 //   - Put I/O and random numbers into steps, and read the clock with [Now]. Code outside steps executes again on every replay.
+//   - Pass [IdempotencyKey] to the service that a step calls. The step executes again after an error or a crash.
 //   - Return data from a step. Do not assign it to an outer variable, because a replay skips the step's function.
 //   - Give each step a unique name, and make the calls in a fixed order. Sort the keys of a Go map before you range over them.
 //   - Use a [Context] only in the goroutine that received it, and never inside a step.

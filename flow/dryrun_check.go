@@ -81,7 +81,7 @@ func (a *activation) checkLoadedRun() replayReport {
 	calls := slices.DeleteFunc(a.storedCalls(), func(name string) bool {
 		return !a.opts.Strict && isWaitName(name) && a.history.Get(name) == nil
 	})
-	for name, call := range a.initial.Calls { // the run would sleep through a renamed signal
+	for name, call := range a.initial.Calls { // the replay must reach each pending call, or the run would not wake for a renamed signal
 		if call.Pending && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			calls = append(calls, name)
 		}

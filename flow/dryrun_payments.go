@@ -46,7 +46,7 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
-	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun { // it must finish, or nothing undoes it
+	if _, hasBegun := a.storedRole(s.checkpointName); hasBegun { // a payment that has begun must finish, or the function cannot undo it
 		return
 	}
 	if l.isOutdated(a.history) {

@@ -169,7 +169,8 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, qu
 	for _, r := range candidates {
 		q, err := e.queueNamed(r.Parent.Queue)
 		if err == nil {
-			_, _, err = q.leases.CheckPause(ctx, r.ParentID) // if that run exists, it only shares its ID with the deleted child
+			// Check only whether r's parent exists. If it does, it is another run that has reused the deleted child's ID.
+			_, _, err = q.leases.CheckPause(ctx, r.ParentID)
 		}
 		if errors.Is(err, mongostore.ErrNotFound) {
 			return fmt.Errorf("%w: run %q may descend from %q through the deleted run %q; if it does, first erase that ID in the queue %q",
@@ -208,7 +209,8 @@ func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
 		r.Orphans = append(r.Orphans, r.Stream.Origin)
 	}
 	r.GenerationState, r.EndedPeriods, r.Stream = e.newGeneration(r.Input), nil, runformat.Stream{}
-	r.Restarts++ // otherwise Rewind would take the empty history for a child without effects, and repeat that child
+	// Count a restart. Otherwise a Rewind of the parent would conclude from the empty history that r has had no effect, and repeat r.
+	r.Restarts++
 	r.packIfNearlyFull()
 	_, err := r.queue.runs.Commit(ctx, &r.run, mongostore.Changes{})
 	return r.conflictIfGone(err)

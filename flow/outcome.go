@@ -115,7 +115,9 @@ func (a *activation) commitOutcome(o outcome) error {
 		case err == nil:
 			a.afterCommit(&r, finished, o)
 			return nil
-		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && !a.history.HasActions(): // a failure would need undos
+		// A result that does not fit fails the run. A run with actions is blocked instead (next case), because failing would require undoing
+		// them.
+		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && !a.history.HasActions():
 			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true

@@ -9,8 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A payment is a step with its own IgnoreCancel. Only the workflow function can undo it, so a deploy can hide it. This file makes that
-// visible. It does not block the run, because the deploy may have removed the step on purpose.
+// A payment is a step with its own IgnoreCancel. Only the workflow function can undo it, so a deploy that makes the function miss the step
+// also loses the refund. This file reports such steps. It does not block the run, because the deploy may have removed the step on purpose.
 
 // storedRole returns the role with which the named step was stored, and whether the step is known to have had an attempt.
 func (a *activation) storedRole(name string) (_ runformat.StepRole, hasBegun bool) {

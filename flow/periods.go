@@ -63,7 +63,7 @@ func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*De
 
 const (
 	maxKeptPeriods = 100
-	maxOrphans     = 2 * maxKeptPeriods // if deletions keep failing, the hourly cleanup takes over the oldest
+	maxOrphans     = 2 * maxKeptPeriods // caps run.Orphans; if deletions keep failing, the hourly cleanup deletes the older generations
 )
 
 // endPeriod prepares r for a switch to the generation next. It keeps r's latest r.KeepPeriods periods, and adds the others to r.Orphans.

@@ -60,7 +60,8 @@ func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		// flushPipeline would record that every process flushes here. But another process may have got a small result, and only queued it.
+		// Do not call flushPipeline, which would record that every process flushes here. Another process may have got a small result from this
+		// step, and only queued it.
 		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:

@@ -20,7 +20,8 @@ import (
 // reply is final, even if a replay computes another. If the reply cannot be encoded in 64 KiB, Ask returns ErrNoReply with the cause.
 //
 // The reply does not wait for a step that follows, so Ask can return before that step has had its effect. If the run has a state, call
-// Context.SetState in fn, or the reply waits up to half a second for a newer state. See docs/flow-reference.md#replies-and-state.
+// Context.SetState in fn or before that step. Otherwise the reply waits up to half a second for a newer state. See
+// docs/flow-reference.md#replies-and-state.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
@@ -39,17 +40,19 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 }
 
 // Ask sends a request to a run, waits until an Answer with the same name has handled it, and decodes the result into reply, which may be
-// nil.
+// nil. The request waits while the run is queued, paused or in a step.
 //
-// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply. The run may still apply a request after
-// ctx has ended, so after ctx's error or a database error, repeat the call with the same key. See docs/flow-reference.md#replies-and-state.
+// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, as long as the run
+// keeps that reply. The run may still apply a request after ctx has ended, so after ctx's error or a database error, repeat the call with
+// the same key. See docs/flow-reference.md#replies-and-state.
 //
-// These errors mean that the request was not applied:
+// These errors mean that the request was not applied, except as noted:
 //   - ErrInvalid if an argument is invalid, ctx has an open transaction or belongs to a step, or key belongs to a request of another name.
 //     Also if the run cannot decode payload; a corrected request then needs a new key.
 //   - ErrTooManySignals if the run has too many unread signals or unanswered requests.
-//   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied it.
-//   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and Resume may still apply it.
+//   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied the request.
+//   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still apply the
+//     request after Resume.
 //
 // After these errors, the request may have been applied:
 //   - ErrNoReply if the run has no reply for key. Read the state to find out.

@@ -15,9 +15,9 @@ import (
 // SignalWithStart joins an open transaction in ctx.
 //
 // If the function returns or fails while the signal is unread, the run starts over with its original input and options, and receives that
-// signal and all later ones. Signals that the run has read are not delivered again, so let the steps that handle them retry. A run does not
-// start over if that could repeat forever, or for a signal that was sent before Engine.Cancel or Engine.Terminate. See
-// docs/flow-reference.md#starting-over.
+// signal and all later ones. Earlier unread signals from Engine.Signal are then dropped with a warning. Signals that the run has read are
+// not delivered again, so let the steps that handle them retry. A run does not start over if that could repeat forever, or for a signal
+// that was sent before Engine.Cancel or Engine.Terminate. See docs/flow-reference.md#starting-over.
 //
 // Returns ErrTooManySignals if the run has too many unread signals, and ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.
@@ -114,7 +114,8 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 		}
 		r.Signals = slices.DeleteFunc(unread, func(s signal) bool { return !isDecodableStartSignal(s) })
 	}
-	// If the old run was terminated, its steps may still be using slots. An activation begins only after they end, so let it free the slots.
+	// If the old run was terminated, its steps may still be using slots. Let the next activation free those slots, because it begins only
+	// after the steps have ended.
 	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
 		r.activate(ch)
 	} else {

@@ -56,7 +56,7 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 	finished, fresh := *r, a.newRun(r.DefinitionID, r.ID, input)
 	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
 	fresh.Carried = r.Carried
-	if !areKnown { // the latest input must not pass for the first, or the next start would go back to it
+	if !areKnown { // do not record the latest input as the first, or the next restart would go back to it
 		fresh.FirstOptions = runformat.FirstOptions{}
 	}
 	if err := a.replaceRun(ctx, r, ch, fresh); err != nil {

@@ -97,7 +97,7 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 	if !p.preview.IsRepeat {
 		r, ch := *p.run, mongostore.Changes{}
-		if r.Failing.Call == cp.Name { // the tools would announce another attempt
+		if r.Failing.Call == cp.Name { // otherwise the command and the monitor would still report that the step will be retried
 			r.Failing = runformat.Failing{}
 		}
 		_ = r.applyExternalChange(func() error { r.forceWake(&ch); return nil })

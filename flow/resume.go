@@ -32,9 +32,9 @@ func (r *run) failedCalls() []stepOrChildRef {
 // kept crashing its process. It does not end a pause; use the Resume method of Engine.Store for that.
 //
 // Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
-// All other results are kept. The function must have returned the *StepError of the failed calls, wrapped or not, without making another
-// call. Its failure must not have found an action open, or cancelled a child of StartChild. Otherwise the run could repeat work that it has
-// already undone. See docs/flow-reference.md#resume.
+// All other results are kept. A run must not repeat work that it has already undone. So the function must have returned the *StepError of
+// the failed calls, wrapped or not, without making another call. The run must also have had no open action, and must have cancelled no
+// child of StartChild. The same applies to each failed child. See docs/flow-reference.md#resume.
 //
 // Returns ErrFinished if the run has finished and cannot be reopened, and ErrNotFound if it does not exist. Returns ErrInvalid if id is
 // invalid or ctx has an open transaction.

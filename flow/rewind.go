@@ -43,11 +43,11 @@ func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) 
 type rewind struct {
 	*repair
 	from       *checkpoint
-	isExcepted map[string]bool // by run.currentCall
+	isExcepted map[string]bool // the calls that except names, keyed by the result of run.currentCall
 	kept       *runlog.History
 	dropped    []*checkpoint // oldest first
 	signals    []signal      // the unread signals after the rewind
-	deleted    []*descendant // each precedes its children
+	deleted    []*descendant // the descendants to delete, parents before their children
 }
 
 func (w *rewind) plan(ctx context.Context) error {
@@ -65,7 +65,7 @@ func (w *rewind) plan(ctx context.Context) error {
 		return err
 	}
 	w.apply = w.copyAndSwitch
-	w.describe() // an exception can avoid the refusals below, so the operator needs the preview with them
+	w.describe() // fill the preview before the checks below, so that the operator can choose an exception if one of them fails
 	return cmp.Or(w.checkCancellation(), w.checkDroppedActions(), w.checkMaps(), w.checkChildren(), w.selectSignals())
 }
 
@@ -88,7 +88,7 @@ func (w *rewind) selectCheckpoints() error {
 		return invalid("from", `must name a checkpoint of the run with its kind, as in "step NAME"`)
 	case isChildResult(w.from.Name):
 		return invalid("from", fmt.Sprintf("must not be a child's result; to run the child again, rewind to %q", r.currentCall(w.from.Name)))
-	case w.from.Name == runformat.VersionCall && len(w.args.Except) > 0: // Version would return 0
+	case w.from.Name == runformat.VersionCall && len(w.args.Except) > 0: // Version would find a checkpoint but no version, and return 0
 		return invalid("except", "must be empty if the version is dropped")
 	}
 	for _, name := range w.args.Except {

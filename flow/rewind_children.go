@@ -19,7 +19,7 @@ type descendant struct {
 	run
 	queue  *queue
 	start  string        // the call with which the rewound run has started this run or its ancestor
-	stored []*checkpoint // read only if the run is deleted
+	stored []*checkpoint // the run's checkpoints; loaded only if the rewind deletes the run
 }
 
 // planDescendants lists the descendants to delete in w.deleted. It adds the results of the kept children to w.kept, because a child
@@ -52,7 +52,7 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 			return nil, err
 		}
 		runs, err := q.loadChildren(ctx, []string{parent.ID})
-		if err != nil && !mongox.IsAccessDenied(err) { // checkChildren refuses the rewind if it needs a child in such a queue
+		if err != nil && !mongox.IsAccessDenied(err) { // skip a queue without privileges; checkChildren refuses if a needed child is missing
 			return nil, err
 		}
 		for _, r := range runs {

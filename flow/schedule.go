@@ -18,8 +18,8 @@ import (
 // returns for that time. Every engine may declare the same schedule, because the ID keeps a time from getting two runs.
 //
 // next gets the last scheduled time in UTC, at first the time when an engine started the schedule, and must return a later one. Package
-// flow/cron makes such a function. next should be deterministic, so derive any jitter from the time. Both functions may be called
-// concurrently, and more than once for a time.
+// flow/cron makes such a function. Derive any jitter from the time, so that next is deterministic and a retry or a restart chooses the same
+// ID. Both functions may be called concurrently, and more than once for a time.
 //
 // Each time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed while no engine was
 // running or the schedule was paused or stopped, only the latest gets a run. Runs may overlap; see ScheduleWith.

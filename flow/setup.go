@@ -46,7 +46,7 @@ func (e *Engine) setUpOnce(ctx context.Context) error {
 		return nil
 	}
 	err := mongox.Retry(ctx, e.setUpForExecution)
-	if err == nil && !e.queries.IsEmpty(mongox.MarkRetried(ctx)) { // after a timeout, buildDeferredIndexes does the rest
+	if err == nil && !e.queries.IsEmpty(mongox.MarkRetried(ctx)) { // if IsEmpty times out, the optional indexes are deferred too
 		e.hasDeferredIndexes.Store(true)
 	} else if err == nil {
 		err = mongox.Retry(ctx, e.queries.CreateIndexes)

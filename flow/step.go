@@ -31,8 +31,9 @@ type StepOptions struct {
 	Interruptible bool
 	// MayRepeatAfterCrash lets the step return before its checkpoint is stored, so that consecutive steps share one write. After a crash, a
 	// lost lease or a database outage, up to ten such steps of a branch may execute again, possibly with other results. Set it only where that
-	// is harmless, as for reads and computations, and never on a step that needs undoing. Transaction ignores it, and so does a step with a
-	// Ticket. See docs/flow-reference.md#shared-checkpoint-writes.
+	// is harmless, as for reads and computations, and never on a step that needs undoing. In Options.Step, it applies to every Step and Do,
+	// and a step cannot turn it off. Transaction ignores it, and so does a step with a Ticket. See
+	// docs/flow-reference.md#shared-checkpoint-writes.
 	MayRepeatAfterCrash bool
 	// Ticket makes each attempt wait for a slot of a Limit, and hold it until the attempt has ended. The wait does not count against Timeout.
 	// The run is blocked if the ticket is invalid, or names a limit that the run or an ancestor has in its StartOptions.Ticket. See
@@ -79,8 +80,8 @@ type StepInfo struct {
 // mongostore.Permanent(err) from fn, or set StepOptions.MaxAttempts.
 //
 // Returns a *StepError once the retries have ended, or if the result cannot be encoded in 15 MiB and decoded again. errors.Is finds none of
-// fn's errors in a StepError, except a Code. The only other error is ErrCancelled: after a database error or a shutdown, the engine
-// continues the run later.
+// fn's errors in a StepError, except a Code. The only other error is ErrCancelled. Step does not report a shutdown or a database outage,
+// because the engine then stops the workflow function and continues the run later.
 func Step[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name}, fn, opts)
 }

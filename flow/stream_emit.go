@@ -73,7 +73,8 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))
 }
 
-// newItemsLostError reports a failed write of items. It does not wrap cause, or a Transaction would take cause for its own server error.
+// newItemsLostError reports a failed write of items. It does not wrap cause, or a Transaction would mistake cause for an error of its own
+// commands.
 func newItemsLostError(cause error) error {
 	if errors.Is(cause, runlog.ErrRunEnded) {
 		return fmt.Errorf("%w: its items cannot be stored", ErrFinished)
@@ -87,7 +88,7 @@ func (a *activation) closeStream(o outcome) error {
 		return nil // if the activation has failed, commitOutcome reports that, and the next activation discards the items
 	}
 	checkpointOf := func(step string) *checkpoint {
-		if cp := a.history.Get(step); cp != nil && cp.Role == runformat.UndoRole { // an undo has the name of its checkpoint
+		if cp := a.history.Get(step); cp != nil && cp.Role == runformat.UndoRole { // for an undo, step is already the checkpoint's name
 			return cp
 		}
 		return a.history.Get(runformat.StepCall(step, a.initial.Resumes[step]))

@@ -45,7 +45,7 @@ func decodeInput[In any](c *Context, input payload) In {
 // JSON member. Signals may lose members, because a webhook usually sends more fields than the workflow declares.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
-	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses the run
+	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses a run that is undoing, so name another remedy
 		undo := runformat.UndoKind.Call(runformat.ParseCall(cp.Name).Name)
 		subject = fmt.Sprintf("undo the action by hand, and resolve %q: its resolved result", undo)
 	} else if cp.Resolved {
@@ -133,7 +133,7 @@ func (a *activation) toComparableJSON(stored payload, decoded any) (before, afte
 
 // toGenericJSON converts the output of a custom Config.Codec to JSON. It returns nil if the codec cannot decode into an interface.
 func (a *activation) toGenericJSON(p payload) (text []byte) {
-	defer func() { _ = recover() }() // a codec for fixed types may panic on any other
+	defer func() { _ = recover() }() // a codec that supports only certain types may panic on an interface
 	var generic any
 	if a.decode(p, &generic) == nil {
 		text, _ = json.Marshal(generic)

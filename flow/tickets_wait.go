@@ -17,7 +17,7 @@ import (
 type ticketChanges struct {
 	activation             *activation
 	requestedByCall        map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
-	releasedIDs, begunIDs  map[string]bool   // the IDs of the tickets that were given up, and of those whose work has begun
+	releasedIDs, begunIDs  map[string]bool   // the IDs of the released tickets, and of those whose work has begun
 	reachedStepsWithTicket map[string]bool   // the steps with a Ticket that the replay has reached
 	branchesAwaitingSlots  int               // the branches that are parked for a slot
 

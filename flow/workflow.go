@@ -15,7 +15,8 @@ type Workflow[In, Out any] struct {
 type workflowFunc func(c *Context, input payload) (payload, error)
 
 // Register adds a workflow to e under a name, which each run stores. Call it before Engine.Run. fn must follow the package's rules of
-// determinism. A run ends DONE with fn's result, or FAILED with fn's error, or CANCELLED if that error is ErrCancelled.
+// determinism. A run ends DONE with fn's result, or FAILED with fn's error, or CANCELLED if that error matches ErrCancelled. fn may also
+// return ContinueAsNew.
 //
 // fn may be nil in a process that only starts runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s
 // until another engine takes it.
@@ -35,7 +36,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 				return payload{}, err
 			}
 			result, err := encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
-			if err != nil && len(openSteps(c.activation.actions())) > 0 { // failing the run would refund an order that has succeeded
+			if err != nil && len(openSteps(c.activation.actions())) > 0 { // block the run; failing it would refund an order that has succeeded
 				c.blockIfInvalid("the workflow", err)
 			}
 			return result, err

@@ -72,13 +72,13 @@ func advance(state *runformat.CronState, signals []runformat.Signal, now time.Ti
 	state.Due = time.Time{}
 	for i, signal := range signals {
 		spec, isEdit := runformat.ParseCronEdit(signal)
-		if !isEdit || spec == state.CronSpec { // as an edit, the same spec would give a further missed time a run
+		if !isEdit || spec == state.CronSpec { // skip an unchanged spec; an edit would give one more missed time a run
 			continue
 		}
 		if isDue(state, signal.At) {
 			return i, chooseLatestTime(state, signal.At)
 		}
-		if err != nil { // blocking would keep the user from correcting a zone that this engine lacks
+		if err != nil { // only log the earlier spec's error; blocking would keep the user from correcting an unknown zone
 			log.Error("flow: an edit has replaced a spec that this engine cannot evaluate; the times of that spec get no run", "error", err)
 		}
 		err = applyEdit(state, spec, signal.At)

@@ -157,7 +157,7 @@ func (s Spec) parse() (next func(time.Time) time.Time, _ error) {
 		return nil, invalid("Spec.Zone", `must not be the machine's own zone; use a name such as "Europe/Berlin"`)
 	}
 	loc, err := time.LoadLocation(s.Zone)
-	if err != nil || s.Zone != "" && path.Clean(s.Zone) != s.Zone { // only a machine with zone files finds "Europe//Berlin"
+	if err != nil || s.Zone != "" && path.Clean(s.Zone) != s.Zone { // also reject "Europe//Berlin", which loads only from zone files
 		const format = `%q is not in this machine's time zone data, which has names such as "Europe/Berlin"`
 		return nil, invalid("Spec.Zone", fmt.Sprintf(format, s.Zone))
 	}
