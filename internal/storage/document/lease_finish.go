@@ -59,8 +59,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 // ReleasedLease returns an expression for the lease after its holder releases it. Every claim adds one to the
 // attempt count in advance. A release is not an attempt, so the expression subtracts that one.
 func (r *Rules) ReleasedLease(now float64) bson.D {
-	// lease.queued shows that this holder has called no handler. So if lease.final is set, an earlier holder crashed during that
-	// entry's last attempt. Keep lease.final, or the entry could get more than MaxAttempts attempts.
+	// A holder that sets lease.final also removes lease.queued; see AttemptStart. So if both are set, an earlier holder crashed during
+	// that entry's last attempt. Keep lease.final, or the entry could get more than MaxAttempts attempts.
 	hasCrashedFinalAttempt := and(leaseWasWaitingForWorkerExpr, not(isUnset("$lease.final")))
 	return cond(and(r.firstEntryWasAttemptedExpr(), or(compare("$lease.attempts", "$gt", 1), not(isUnset("$lease.postponed")))),
 		bson.D{

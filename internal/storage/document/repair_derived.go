@@ -31,8 +31,8 @@ func SnapshotDamage(doc bson.Raw) *Damage {
 }
 
 // DerivedFixes returns the fixes for fields such as status and due_at, which are computed from other fields. Those other fields
-// must be valid. Unlike Adopt, DerivedFixes leaves a due_at or timer_at that is merely too early, because healthy documents have
-// such times.
+// must be valid. A due_at or timer_at that is merely too early needs no fix, because healthy documents have such times. Adopt, in
+// contrast, always recomputes timer_at.
 func (r *Rules) DerivedFixes(doc bson.Raw, now float64) (fixes []Fix) {
 	if isOnlyTrace(doc) {
 		if !isTime(doc.Lookup("finished_at")) {
@@ -82,8 +82,8 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 		row, _ = RowOf([]byte(text))
 		row.DefinitionID = cmp.Or(row.DefinitionID, definition)
 	}
-	// If status is missing, the fix adds one even without a readable snapshot. It must then also remove an outdated finished_at, which
-	// could otherwise let a purge delete a running execution.
+	// If status is missing and the snapshot is unreadable, the fix stores an empty status, and must then also remove finished_at. The
+	// Purge of an earlier release checks only that a status exists, so it would delete an execution that may still be running.
 	mayBeStale := !isOwnCommit && (hasRow || rawbson.IsMissing(doc.Lookup("status")))
 	set, lostText := bson.D{}, false
 	for _, field := range r.copyFieldsFromSnapshot(row, now) {

@@ -8,11 +8,11 @@
 // do. For such ties, a [Reader] reads the IDs ahead once, and then fetches each page by ID. It still queries for earlier due times
 // before each page, so the claim order is unchanged.
 //
-//	docs, err := reader.Read(ctx, find, now, definitions, document.DueRange{Limit: 100})
-//
 // The query for earlier due times would also step over the deleted keys, because an index scan ends only at a live key. The Reader
 // therefore leaves the first of the tied executions unclaimed until the others have run out. That execution is called the stopper,
 // because its key ends the scan.
+//
+//	docs, err := reader.Read(ctx, find, now, definitions, document.DueRange{Limit: 100})
 package readahead
 
 import (

@@ -194,7 +194,7 @@ type CallState struct {
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
 	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
 	ReachedAt   int       `json:"reached_at,omitempty"`  // 0 if unset; see markReachedCallsLocked
-	Added       bool      `json:"added,omitempty"`       // a deploy added the call before the point where the run had stopped
+	Added       bool      `json:"added,omitempty"`       // the call precedes stored calls, as after a deploy; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
 	// Sources lists the sources with which a strict run's Select began to wait. It is the text of a JSON array, because a slice would
 	// keep CallState from being compared with ==.

@@ -11,8 +11,8 @@ const (
 	commitsPerRange = 512
 	maxRangeLength  = 1 << 16
 	maxBlockSize    = 1 << 26
-	// A counter must not pass the Unix time in microseconds, so blocks shrink near that limit. They may still have up to this many
-	// numbers, because otherwise every commit would write to the counter.
+	// Blocks shrink as a counter nears its limit; see document.TakeBlockUpdate. A block may still take up to this many numbers, even
+	// beyond that limit, because otherwise every commit would write to the counter.
 	maxGuaranteedBlockSize = 1000
 	// If a block is discarded with numbers left, the next block is half as large, to waste fewer numbers. This is the maximum number
 	// of such halvings in a row.

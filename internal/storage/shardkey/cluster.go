@@ -36,8 +36,8 @@ type Probe struct {
 }
 
 // ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe of the
-// primary shard queries a sharded collection if that shard stores a part of one. Otherwise it queries the first unsharded
-// collection in collections.
+// primary shard queries a sharded collection if a simple query of one goes to that shard alone. Otherwise it queries the first
+// unsharded collection in collections.
 func ReadCluster(ctx context.Context, db *mongo.Database, collections []string) (*Cluster, error) {
 	shards, err := Shards(ctx, db)
 	if err != nil {
