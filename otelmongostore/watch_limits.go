@@ -38,7 +38,7 @@ var limitGauges = []struct {
 //	mongostore.flow.limit.holders          slots in use
 //	mongostore.flow.limit.waiting          runs and steps that wait for a slot, counted up to about 10,000 runs
 //	mongostore.flow.limit.oldest_wait.age  how long the oldest of those has waited, in seconds
-//	mongostore.flow.limit.starts           runs and attempts that count against the total Rate now
+//	mongostore.flow.limit.starts           runs and attempts that count against the total Rate now, each weighted by its Ticket.Cost
 //	mongostore.flow.limit.concurrency      the total Concurrency in effect; 0 if an override admits nothing
 //	mongostore.flow.limit.rate             the total Rate in effect, as starts per Quota.Per
 //

@@ -198,7 +198,7 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 		return nil, err
 	}
 	l.noteLongestPeriods(s.now())
-	if l.PassedAt.UnixMicro() > l.Stamp { // release 4 made the last pass; use now, not PassedAt, as it may still serve an idle limit
+	if l.PassedAt.UnixMicro() > l.Stamp { // release 4 made the last pass; it may still be running, even if that pass was long ago
 		l.Release4SeenAt = s.now()
 	}
 	return l, l.checkForDamage()
