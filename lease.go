@@ -202,9 +202,9 @@ func (l *Lease) validate() error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease; unacked entries are then delivered
 // again. Returns ErrInvalid if l has no ExecutionID or Token, or if ctx has an open transaction.
 //
-// May return ErrUnknownOutcome if the server's reply is lost and l.Until has passed or is zero. The lease has then
-// ended, but the document does not show whether this call or a later holder ended it. If the read that follows a lost
-// reply fails, Complete returns the driver's error, although the update may have been applied.
+// Returns ErrUnknownOutcome if the server's reply is lost and the store cannot read the document afterwards. It may also
+// do so after a lost reply if l.Until has passed or is zero. The lease has then ended, but the document does not show
+// whether this call or a later holder ended it.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
 		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}

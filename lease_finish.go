@@ -23,7 +23,7 @@ type leaseFinishUpdate struct {
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 	mayBeApplied              bool // an earlier send may have applied the update, so matching nothing does not prove a lost lease
-	reportsUnknownOutcome     bool // confirmOwnFinish may return ErrUnknownOutcome; false for relays, which accept any holder's finish
+	reportsUnknownOutcome     bool // an unconfirmed update returns ErrUnknownOutcome; false for relays, which accept any holder's finish
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
@@ -52,7 +52,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
-		return nil, err
+		return nil, finishUpdates[0].unconfirmedError(leases[0], err)
 	}
 	var finishedInBatch bool
 	if !single {
@@ -70,8 +70,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		} else if done {
 			done, err = s.confirmOwnFinish(l, finishUpdates[i])
 		}
-		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
-			return nil, err // the server is unreachable, so the remaining leases would fail too
+		if isOutcomeUnknown(err) || mongox.IsNotSent(err) { // the server is unreachable, so the remaining leases would fail too
+			return nil, finishUpdates[i].unconfirmedError(l, err)
 		}
 		if lastErr = cmp.Or(err, lastErr); !done { // one rejected update must not fail the rest of the batch
 			lost = append(lost, l)
@@ -84,6 +84,14 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		s.cfg.Logger.Warn("mongostore: failed to complete, retry or release some leases of a batch", "error", lastErr)
 	}
 	return lost, nil
+}
+
+// unconfirmedError returns the error for an update that may have been applied, if err kept the store from finding out.
+func (o leaseFinishUpdate) unconfirmedError(l *Lease, err error) error {
+	if !o.reportsUnknownOutcome {
+		return err
+	}
+	return &unknownOutcomeError{executionID: l.ExecutionID, cause: err}
 }
 
 // finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a

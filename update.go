@@ -48,11 +48,13 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 		return CommitResult{}, err
 	}
 	once := mongo.SessionFromContext(ctx) != nil
+	var afterUnknownOutcome bool
 	for {
-		res, again, err := s.updateOnce(ctx, id, exe, opts, fn)
+		res, again, err := s.updateOnce(ctx, id, exe, opts, fn, afterUnknownOutcome)
 		if !again || once || ctx.Err() != nil {
 			return res, err
 		}
+		_, afterUnknownOutcome = err.(*unknownOutcomeError)
 		if !wait.For(ctx, randomRetryDelay()) {
 			return CommitResult{}, err
 		}
@@ -61,10 +63,15 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 
 // updateOnce makes one attempt to load, modify and commit the execution. The bool result is true if the
 // commit failed and Update should start over.
-func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (res CommitResult, again bool, err error) {
+func (s *Store) updateOnce(
+	ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error, afterUnknownOutcome bool,
+) (res CommitResult, again bool, err error) {
 	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).tryLoadCachedExecution(exe)
 	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
+		if err != nil && afterUnknownOutcome { // with the load's error alone, the caller would assume that nothing was committed
+			err = &unknownOutcomeError{executionID: id, cause: err}
+		}
 		if err != nil {
 			return CommitResult{}, false, err
 		}
@@ -77,7 +84,7 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	version := h.Version
 	err = fn(&ch)
 	if err != nil && cached { // fn may have failed because the cached state is stale
-		return s.updateOnce(ctx, id, exe, opts, fn)
+		return s.updateOnce(ctx, id, exe, opts, fn, false)
 	}
 	if err != nil {
 		return CommitResult{}, false, err
@@ -91,7 +98,7 @@ func (s *Store) updateOnce(ctx context.Context, id string, exe Execution, opts U
 	res, err = s.commitUntilOutcomeKnown(ctx, exe, &ch)
 	again = s.shouldRerunUpdate(err, opts)
 	if again && cached {
-		return s.updateOnce(ctx, id, exe, opts, fn)
+		return s.updateOnce(ctx, id, exe, opts, fn, false)
 	}
 	return res, again, err
 }

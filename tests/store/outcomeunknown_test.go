@@ -165,6 +165,47 @@ var outcomeUnknownTests = serverTests{
 		require.Equal(t, 1, b.load(t, "o").Total, "the commit was applied")
 	},
 
+	// With an event ID, Update starts over after an unknown outcome. The error of that load must not hide the first commit.
+	"UpdateWhoseReloadFailsReturnsErrUnknownOutcome": func(t *testing.T, h *harness) {
+		b := h.bundle(t).withProxy(t)
+		b.create(t, "o")
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command != "update" || m.N > 1 {
+				return mongotest.Pass
+			}
+			assertNoError(t, b.direct.Delete(context.Background(), "o", 2))
+			return mongotest.Cut
+		})
+		opts := mongostore.UpdateOptions{EventID: "e"}
+		_, err := b.store.Update(t.Context(), "o", &order{}, opts, func(*mongostore.Changes) error { return nil })
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		require.ErrorIs(t, err, mongostore.ErrNotFound)
+	},
+
+	"LeaseCallsWhoseReadBackFailsReturnErrUnknownOutcome": func(t *testing.T, h *harness) {
+		b := h.withIndexes(t).withProxy(t)
+		for name, finish := range map[string]func(context.Context, *mongostore.Lease) error{
+			"complete": b.store.Complete,
+			"release":  b.store.Release,
+			"retry":    func(ctx context.Context, l *mongostore.Lease) error { return b.store.Retry(ctx, l, time.Hour, nil) },
+		} {
+			b.proxy.OnReply(nil)
+			b.create(t, name, emitN(1))
+			l := b.claimOnly(t)
+			ctx, expire := mongotest.ManualDeadline(t)
+			b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+				if m.Command == "find" {
+					expire()
+				}
+				return mongotest.Cut
+			})
+			err := finish(ctx, l)
+			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, name)
+			require.ErrorIs(t, b.direct.Extend(t.Context(), l, time.Minute), mongostore.ErrLeaseLost, "%s was applied", name)
+			require.NoError(t, b.direct.Delete(t.Context(), name, 1))
+		}
+	},
+
 	// The value knows neither the stored sequence numbers nor the stored event ID, so the store adjusts the
 	// write and resends it. That write is applied but its reply is lost. Repeating the commit returns the
 	// applied write's result.
