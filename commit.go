@@ -18,9 +18,8 @@ import (
 // Commit writes exe and all of ch in one atomic update, and increments exe's Version. The update applies only if the
 // stored version equals that Version. Version 0 creates the execution. Most callers want [Store.Update].
 //
-// After a conflict, load the execution and make your change again, unless the *ConflictError has Own set: your earlier
-// call was then applied. After ErrUnknownOutcome or a driver error, repeat the call with the same exe and ch, without
-// reloading. The commit is applied at most once. No error changes exe's Version.
+// No error changes exe's Version, and it is safe to repeat a call with the same exe and ch, and a new ctx if need be. The
+// commit is applied at most once, unless the execution is deleted or the database user loses access meanwhile.
 //
 // Commit records ch.Processed, but does not reject a duplicate event. Load with [Store.LoadForEvent], and skip the
 // commit if the event was seen.
@@ -28,16 +27,16 @@ import (
 // Commit joins an open transaction in ctx, and then increments Version at once and retries nothing. Load inside the
 // transaction's callback, and discard exe after an abort.
 //
-// Returns ErrConflict if another writer committed first. The error also matches ErrExists if a first commit finds an
-// existing execution, and ErrNotFound if the execution was deleted.
-// Returns ErrUnknownOutcome if the store could not learn whether the commit was applied. It tries for at least
-// Config.OutcomeTimeout, even after ctx ends.
-// Returns ErrInvalid, before anything is sent, if exe or ch can never be written.
-// Returns ErrTooLarge if the document would exceed 16 MiB.
-// Returns ErrLeaseLost if the Token of an acked entry no longer holds the lease.
-// Returns ErrDamaged if the document or a counter has a field of the wrong type.
+// Commit returns these errors, and otherwise the driver's:
+//   - ErrConflict if another writer committed first. Load again and redo your change; see also [ConflictError]. The error
+//     also matches ErrExists if a first commit finds an execution, and ErrNotFound if the execution was deleted.
+//   - ErrUnknownOutcome if it could not learn whether the commit was applied. Repeat the call without reloading.
+//   - ErrInvalid, before anything is sent, if exe or ch can never be written.
+//   - ErrTooLarge if the document would exceed 16 MiB.
+//   - ErrLeaseLost if the Token of an acked entry no longer holds the lease.
+//   - ErrDamaged if the document or a counter has a field of the wrong type.
 //
-// See docs/store-reference.md#commits, and docs/limits.md#lost-replies for two exceptions to "at most once".
+// See docs/store-reference.md#commits.
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {

@@ -89,8 +89,8 @@ type Config struct {
 	// library retries, such as one of Load or Commit, gets OpTimeout even if ctx has a later deadline, and is retried
 	// until that deadline. 0 means 10 s. It must not be negative. See docs/reference.md#timeouts-of-commands.
 	OpTimeout time.Duration
-	// OutcomeTimeout is how long Commit tries to learn whether a write with a lost reply was applied, even
-	// after ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its
+	// OutcomeTimeout is the minimum time for which Commit tries to learn whether a write with a lost reply was applied, even
+	// if ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its
 	// RelayConfig.StopTimeout expires. 0 means 2 s. It must not be negative.
 	OutcomeTimeout time.Duration
 }

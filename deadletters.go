@@ -22,8 +22,8 @@ import (
 // DeadLetter is an entry that is no longer retried, with the reason. It stays in its execution's document
 // until it is requeued or discarded, or the execution is deleted.
 type DeadLetter struct {
-	// Entry is the value to pass to Requeue or Discard. For a malformed entry it has the execution ID and any
-	// other readable fields; Requeue skips such entries.
+	// Entry is an OutboxEntry, a SpawnEntry or a Timer, with its payload. Pass it to Requeue or Discard. For a
+	// malformed entry it has the execution ID and any other readable fields; Requeue skips such entries.
 	Entry Entry
 	// Cause is the text of the last error, or the reason why the entry is malformed.
 	Cause string

@@ -45,9 +45,9 @@ type ConflictError struct {
 	Expected int64
 	// Actual is the stored version, or 0 if the execution does not exist.
 	Actual int64
-	// Own is true if the caller conflicts with itself. An earlier Commit of this value, with different contents, was
-	// applied although it returned ErrUnknownOutcome. Reload to see the stored state, and do not repeat the earlier
-	// change.
+	// Own is true if the other writer is the caller: an earlier Commit of this value returned ErrUnknownOutcome, but was
+	// applied. Reload to see the stored state, and do not repeat the earlier change. This happens only if the two calls
+	// differ in their contents or Changes, or if the value's encoding is not deterministic.
 	Own bool
 }
 

@@ -90,7 +90,7 @@ func (s *Store) newInspection(id string, doc bson.Raw) *Inspection {
 // Stats holds counts of a store's pending work.
 type Stats struct {
 	// Pending is the number of executions with pending entries, whether due now or later. It includes
-	// executions that are leased, backing off or paused.
+	// executions that are leased, backing off or paused. A dead letter is not pending.
 	Pending int64
 	// Due is the number of executions that could be claimed now.
 	Due int64

@@ -71,10 +71,10 @@ type RelayConfig struct {
 	// range on one shard, the relay polls only that shard. The ranges of all relays must cover every ID: nothing
 	// delivers the entries of other executions. Ranges may overlap.
 	IDRange IDRange
-	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered. The default is 10, but
-	// GiveUpAfter can extend the retries. Setting MaxAttempts turns off the default of GiveUpAfter. If MaxAttempts is
-	// negative, only Permanent errors and malformed entries cause dead letters, and other failing entries are retried
-	// forever.
+	// MaxAttempts is the number of failed attempts after which an entry is dead-lettered, once GiveUpAfter has passed too.
+	// By default, that takes both 10 attempts and 7 days. Setting MaxAttempts turns off the default of GiveUpAfter. If
+	// MaxAttempts is negative, only Permanent errors and malformed entries cause dead letters, and other failing entries
+	// are retried forever.
 	//
 	// An attempt counts if the process crashed during it, but not if it had not started or a graceful stop interrupted it.
 	// A positive value counts crashes exactly, which costs one write per attempt. See docs/relay.md#crashes.

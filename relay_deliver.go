@@ -18,8 +18,9 @@ import (
 // by due time. A failed entry blocks all later entries of its execution, except timers if
 // RelayConfig.TimersPassBackoff is set.
 
-// Permanent marks a handler's error as not retryable, so the entry is dead-lettered at once. A Spawn handler
-// need not wrap the ErrExists of CreateChild, which is permanent by default. Permanent(nil) returns nil.
+// Permanent marks a handler's error as not retryable, so the entry is dead-lettered at once, and the execution's
+// later entries are delivered. A Spawn handler need not wrap the ErrExists of CreateChild, which is permanent by default.
+// Permanent(nil) returns nil.
 func Permanent(err error) error { return runner.Permanent(err) }
 
 // RetryAfter wraps a handler's error so that the entry is retried after d instead of the usual backoff, or at once if d

@@ -138,7 +138,8 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 }
 
 // Close waits for the store's commands in flight, then disconnects the client if Connect opened it. A client
-// passed to New stays connected.
+// passed to New stays connected. First stop the store's relays and engines, and wait for their Run methods to return.
+//
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
 	for _, store := range s.derived.all() {

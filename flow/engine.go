@@ -127,7 +127,7 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 
 // New returns an Engine that keeps its runs in the database of store. The names of its collections start with Config.Prefix and "flow_", or
 // "flow_<queue>_". New does no network I/O. Register the workflows and actions next, and then call Run. Closing the store also waits for
-// the engine's commands.
+// the engine's commands. Config.RelayKinds does not apply to an engine.
 //
 // Inputs, results, signals, states and replies are encoded by Config.Codec, as JSON by default. See docs/flow-reference.md#encoding.
 //
@@ -195,7 +195,7 @@ func (e *Engine) now() time.Time { return e.clock.Now().UTC() }
 // Once ctx is done, each run stops before its next call, and another engine continues it. A running step gets
 // Options.StopTimeout to finish; then its ctx is cancelled and Run waits for it. Its result is stored, and so is an error
 // wrapped by mongostore.Permanent or mongostore.RetryAfter. Any other error may stem from the shutdown, and does not
-// count as an attempt.
+// count as an attempt. Wait for Run to return before you close the store or exit.
 //
 // Returns ErrInvalid if Run or Drain is in progress, ctx has an open transaction, or Setup returns it.
 func (e *Engine) Run(ctx context.Context) error {
