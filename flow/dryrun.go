@@ -40,7 +40,8 @@ type dryRunOptions struct {
 	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren makes Child.Wait a skipped call if the child was cancelled with the run, instead of returning ErrCancelled.
 	skipsCancelledChildren bool
-	// beginsClean makes a Map begin only the items of a clean run, instead of all that a crashed process may have begun.
+	// beginsClean makes a Map assume that no process has crashed. Otherwise the Map also runs the items that a crashed process
+	// may have begun without storing anything.
 	beginsClean bool
 	// precedesReplay is set if the real replay follows. The dry run then logs a panic, and leaves the check of open actions to that replay.
 	precedesReplay bool

@@ -35,12 +35,12 @@ func (dr *dryRunner) applyLocked(r *run) {
 	}
 }
 
-// blockGuessedPayment blocks a cancelled run that would begin a new payment only to search for checkpoints that the dry run has missed.
-// Suppose that a deploy has removed a completed approval step. The search for its checkpoint would otherwise charge for a cancelled order,
-// and ship it. The rule applies only if none of the missed checkpoints is a payment.
+// blockGuessedPayment keeps a cancelled run from beginning a payment by mistake. A cancelled run continues to execute steps until it has
+// reached all its checkpoints. If a deploy has removed a completed approval step, the run can never reach that checkpoint. It would then
+// go on to charge for the cancelled order, and ship it. The rule applies only if none of the unreached checkpoints is a payment.
 //
-// The run's first payment is also blocked if it follows a call that was made for that search. A later payment is not, because it may be a
-// refund. The error asks the operator to check for a charge, because a crash during a first attempt leaves no record.
+// The run's first payment is also blocked if the run has already made another new call to get there. A later payment is not, because it
+// may be a refund. The error asks the operator to check for a charge, because a crash during a first attempt leaves no record.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {

@@ -167,7 +167,8 @@ func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parent
 			return err
 		}
 		i := slices.Index(parents, last)
-		// The first parent filled the batch, so skip it. If the batch ended at a later parent, the next batch reads that parent's children again.
+		// The next query starts again at the parent whose children the limit has cut off. If that is the first parent, the same
+		// query would repeat forever, so mark its list of children as incomplete and go on with the second parent.
 		if i <= 0 {
 			p := f.byID[relativeID{home, parents[0]}]
 			p.cutShort, f.isPartial, i = append(p.cutShort, queue), true, 1

@@ -53,7 +53,8 @@ func (g GenerationID) filterByKind(kind runformat.CallKind) bson.D {
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
 }
 
-// generationOf returns the generation to which a checkpoint's document belongs.
+// generationOf reads from a checkpoint's _id which run it belongs to, and which generation of that run. A run begins a new
+// generation with each ContinueAsNew, rerun or rewind.
 func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
 	id, hasRun := doc.Lookup("_id", "run").StringValueOK()

@@ -46,8 +46,8 @@ func (j *Job) CleanupContext() context.Context {
 func (j *Job) DoneButDue() { j.onLeaseFinished(true) }
 
 // DoneAndEmpty is like Done, but for a lease that has left no work, not even for later. It skips the poll that normally
-// follows a job. Under load that poll is slow, because the server steps over one deleted index key for each recent
-// handover. Those keys have the leases' future expiry times, so the lower bound of package scanbound cannot skip them.
+// follows a job. Under load that poll is slow: each finished lease leaves a deleted index key at the time when it
+// would have expired, and a poll for the next due time must step over all those keys.
 func (j *Job) DoneAndEmpty() {
 	j.leftNoWork = true
 	j.Done()
