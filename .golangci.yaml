@@ -78,7 +78,7 @@ linters:
             - github.com/execstore/mongostore/internal/texts
           deny: *this-module
         layer-stores:
-          files: ["${base-path}/*.go", "${base-path}/outbox/*.go", "!$test"]
+          files: ["${base-path}/*.go", "${base-path}/outbox/**", "!$test"]
           list-mode: lax
           allow:
             - github.com/execstore/mongostore$
@@ -98,6 +98,13 @@ linters:
             - github.com/execstore/mongostore/internal/texts
             - github.com/execstore/mongostore/outbox
           deny: *this-module
+        layer-flow:
+          files: ["${base-path}/flow/**", "!$test"]
+          deny:
+            - pkg: github.com/execstore/mongostore/monitor
+              desc: a higher layer
+            - pkg: github.com/execstore/mongostore/mongostoretest
+              desc: a higher layer
     errcheck:
       exclude-functions: # errors from writing to a terminal, hash or buffer are not actionable
         - fmt.Fprint
