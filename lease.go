@@ -3,6 +3,7 @@ package mongostore
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"math"
 	"slices"
 	"time"
@@ -202,9 +203,8 @@ func (l *Lease) validate() error {
 // Returns ErrLeaseLost, and changes nothing, if l.Token no longer holds the lease; unacked entries are then delivered
 // again. Returns ErrInvalid if l has no ExecutionID or Token, or if ctx has an open transaction.
 //
-// Returns ErrUnknownOutcome if the server's reply is lost and the store cannot read the document afterwards. It may also
-// do so after a lost reply if l.Until has passed or is zero. The lease has then ended, but the document does not show
-// whether this call or a later holder ended it.
+// Returns ErrUnknownOutcome if the update may have been applied, but the store cannot confirm it, for example because the
+// reply was lost after l.Until. The error may also match its cause, such as ErrLeaseLost. It is safe to repeat the call.
 func (s *Store) Complete(ctx context.Context, l *Lease) error {
 	return s.finishLease(ctx, "complete", l, func(float64) leaseFinishUpdate {
 		return leaseFinishUpdate{ackedKeys: storedKeysOfEntries(l.entries()), newLeaseExpr: document.NoLease}
@@ -277,14 +277,24 @@ func (s *Store) finishLease(ctx context.Context, op string, l *Lease, makeUpdate
 	if err != nil {
 		return err
 	}
+	op += " the lease of"
+	if err := ctx.Err(); err != nil { // the driver's error would not prove that nothing was sent
+		return wrapDriverError(op, l.ExecutionID, err)
+	}
 	update := makeUpdate(now)
-	update.reportsUnknownOutcome = true
+	update.unconfirmed = new(bool)
 	lost, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{update}, now)
 	if err == nil && len(lost) > 0 {
 		err = &LeaseLostError{IDs: []string{l.ExecutionID}}
 	}
 	s.wakeRelays(l.ExecutionID, nil, now)
-	return wrapDriverError(op+" the lease of", l.ExecutionID, err)
+	// Entries that are still pending prove that a Complete was not applied. A Release or Retry leaves no such proof once
+	// another claim has taken the execution.
+	isDisproved := errors.Is(err, ErrLeaseLost) && len(update.ackedKeys) > 0
+	if err != nil && *update.unconfirmed && !isDisproved && !errors.Is(err, ErrUnknownOutcome) {
+		return &opError{op: op, executionID: l.ExecutionID, sentinel: ErrUnknownOutcome, cause: err}
+	}
+	return wrapDriverError(op, l.ExecutionID, err)
 }
 
 // Extend makes l last for d from now, and updates l.Until. It never shortens a lease. An expired lease can

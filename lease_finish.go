@@ -23,7 +23,10 @@ type leaseFinishUpdate struct {
 	isRelease                 bool // the attempt does not count, and the execution keeps its place in the claim order
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 	mayBeApplied              bool // an earlier send may have applied the update, so matching nothing does not prove a lost lease
-	reportsUnknownOutcome     bool // an unconfirmed update returns ErrUnknownOutcome; false for relays, which accept any holder's finish
+
+	// unconfirmed is set to true once a send has failed but may have been applied. It is nil for relays, which accept any
+	// holder's finish and therefore never need ErrUnknownOutcome.
+	unconfirmed *bool
 }
 
 func isTimerKey(k document.Key) bool { return k.Kind == document.Timers }
@@ -52,7 +55,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	replyLost := err != nil
 	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
 	if err != nil {
-		return nil, finishUpdates[0].unconfirmedError(leases[0], err)
+		return nil, err
 	}
 	var finishedInBatch bool
 	if !single {
@@ -70,8 +73,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		} else if done {
 			done, err = s.confirmOwnFinish(l, finishUpdates[i])
 		}
-		if isOutcomeUnknown(err) || mongox.IsNotSent(err) { // the server is unreachable, so the remaining leases would fail too
-			return nil, finishUpdates[i].unconfirmedError(l, err)
+		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
+			return nil, err // the server is unreachable, so the remaining leases would fail too
 		}
 		if lastErr = cmp.Or(err, lastErr); !done { // one rejected update must not fail the rest of the batch
 			lost = append(lost, l)
@@ -84,14 +87,6 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		s.cfg.Logger.Warn("mongostore: failed to complete, retry or release some leases of a batch", "error", lastErr)
 	}
 	return lost, nil
-}
-
-// unconfirmedError returns the error for an update that may have been applied, if err kept the store from finding out.
-func (o leaseFinishUpdate) unconfirmedError(l *Lease, err error) error {
-	if !o.reportsUnknownOutcome {
-		return err
-	}
-	return &unknownOutcomeError{executionID: l.ExecutionID, cause: err}
 }
 
 // finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a
@@ -146,7 +141,7 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 // it. If l has expired, another claimer may have taken the execution and acked the same entries. Reporting success
 // could then hide from the caller of Complete that it had lost the lease, so the outcome is reported as unknown.
 func (s *Store) confirmOwnFinish(l *Lease, finishUpdate leaseFinishUpdate) (done bool, err error) {
-	if finishUpdate.reportsUnknownOutcome && document.Seconds(l.Until) <= s.now() {
+	if finishUpdate.unconfirmed != nil && document.Seconds(l.Until) <= s.now() {
 		cause := errors.New("the reply was lost, and the expired lease may have been taken over")
 		return false, &unknownOutcomeError{executionID: l.ExecutionID, retryCannotResolve: true, cause: cause}
 	}
@@ -200,6 +195,9 @@ func (s *Store) sendFinishUpdates(ctx context.Context, leases []*Lease, finishUp
 	}
 	res, err := s.executions.UpdateUnordered(ctx, writes)
 	if err != nil {
+		if u := finishUpdates[0].unconfirmed; u != nil && writeMayHaveApplied(err) && !isDocumentFull(err) && !mongox.IsAccessDenied(err) {
+			*u = true
+		}
 		return 0, err
 	}
 	return int(res.MatchedCount), nil

@@ -54,7 +54,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 		if !again || once || ctx.Err() != nil {
 			return res, err
 		}
-		_, afterUnknownOutcome = err.(*unknownOutcomeError)
+		afterUnknownOutcome = afterUnknownOutcome || errors.Is(err, ErrUnknownOutcome)
 		if !wait.For(ctx, randomRetryDelay()) {
 			return CommitResult{}, err
 		}

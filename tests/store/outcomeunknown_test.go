@@ -206,6 +206,29 @@ var outcomeUnknownTests = serverTests{
 		}
 	},
 
+	"ReleaseWhoseExecutionIsClaimedBeforeTheReadBackReturnsErrUnknownOutcome": func(t *testing.T, h *harness) {
+		b := h.withIndexes(t).withProxy(t)
+		b.create(t, "o", emitN(1))
+		l := b.claimOnly(t)
+		cancelled, cancel := context.WithCancel(t.Context())
+		cancel()
+		err := b.store.Release(cancelled, l)
+		require.ErrorIs(t, err, context.Canceled)
+		require.NotErrorIs(t, err, mongostore.ErrUnknownOutcome, "nothing was sent")
+
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command != "update" {
+				return mongotest.Pass
+			}
+			_, err := b.direct.Claim(context.Background(), mongostore.ClaimOptions{})
+			assertNoError(t, err)
+			return mongotest.Cut
+		})
+		err = b.store.Release(t.Context(), l)
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
+		require.ErrorIs(t, err, mongostore.ErrLeaseLost)
+	},
+
 	// The value knows neither the stored sequence numbers nor the stored event ID, so the store adjusts the
 	// write and resends it. That write is applied but its reply is lost. Repeating the commit returns the
 	// applied write's result.
