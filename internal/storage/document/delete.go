@@ -104,7 +104,8 @@ func (r *Rules) mustNotPurgeExpr(now float64) bson.D {
 	isUnfinished := and(not(neverCommittedExpr), not(r.hasFinishedStatusExpr()))
 	return or(
 		isUnfinished, isPausedExpr,
-		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr, compare(timersArrayExpr, "$ne", bson.A{}),
+		hasEntriesExpr("outbox"), hasEntriesExpr("spawns"), hasEntriesExpr("dead"), timersAreDamagedExpr,
+		compare(timersArrayExpr, "$ne", bson.A{}),
 		compare(activeLeaseEndExpr(now), "$ne", nil),
 	)
 }
