@@ -2,6 +2,7 @@ package outbox_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
@@ -23,8 +25,20 @@ import (
 func (b *bundle) lockKey(t *testing.T, key string) (unlock func()) {
 	t.Helper()
 	ctx, session := b.begin(t)
-	require.NoError(t, b.store.Append(ctx, msg("abandoned", key)))
+	err := b.store.Append(ctx, msg("abandoned", key))
+	// A router's first transaction on a new collection can fail because its routing table is stale.
+	for try := 0; try < 10 && b.server.IsSharded() && isTransientTxnError(err); try++ {
+		_ = session.AbortTransaction(t.Context())
+		ctx, session = b.begin(t)
+		err = b.store.Append(ctx, msg("abandoned", key))
+	}
+	require.NoError(t, err)
 	return func() { require.NoError(t, session.AbortTransaction(t.Context())) }
+}
+
+func isTransientTxnError(err error) bool {
+	var labeled mongo.LabeledError
+	return errors.As(err, &labeled) && labeled.HasErrorLabel("TransientTransactionError")
 }
 
 // storeWithSlowConflicts returns a store for which each write conflict takes a second of the bundle's clock.

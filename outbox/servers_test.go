@@ -133,9 +133,13 @@ func TestNoAbortAfterCommitOnMongos(t *testing.T) {
 			u := newTxnFixture(t)
 			u.store.AssumeMongos()
 			ctx := expiresAtCommit(t, u.proxy, reply)
-			err := u.write(ctx, nil)
+			var abortsOfEarlierTries int // a router with a stale routing table fails the first try
+			err := u.write(ctx, func(context.Context) error {
+				abortsOfEarlierTries = u.proxy.Seen("abortTransaction")
+				return nil
+			})
 			require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
-			require.Zero(t, u.proxy.Seen("abortTransaction"))
+			require.Equal(t, abortsOfEarlierTries, u.proxy.Seen("abortTransaction"))
 			require.True(t, u.isCommitted(t))
 		})
 	}
@@ -157,7 +161,7 @@ func TestNoAbortAfterCommitOnMongos(t *testing.T) {
 		u := newTxnFixture(t)
 		u.store.AssumeMongos()
 		require.ErrorIs(t, u.write(t.Context(), func(context.Context) error { return errCallback }), errCallback)
-		require.Equal(t, 1, u.proxy.Seen("abortTransaction"))
+		require.EqualValues(t, u.runs, u.proxy.Seen("abortTransaction"), "one for each try")
 		require.False(t, u.isCommitted(t))
 	})
 }

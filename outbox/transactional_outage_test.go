@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
@@ -15,13 +16,27 @@ import (
 // lastAttempt makes any failed attempt a dead letter. Its Timeout is what the tests below wait for.
 var lastAttempt = outbox.SubscribeOptions{Transactional: true, MaxAttempts: 1, Timeout: 3 * time.Second}
 
+// loseCommits drops every commit. Behind a router no abort follows a commit, so the delivery would stay locked until the
+// server ends the transaction after 60 to 90 s. There, loseCommits ends the transaction in the server's place.
+func loseCommits(b *bundle, p *mongotest.Proxy) {
+	p.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "commitTransaction" {
+			return mongotest.Pass
+		}
+		if b.server.IsSharded() {
+			_ = b.client.Database("admin").RunCommand(context.Background(), kv("killSessions", bson.A{m.Request.Lookup("lsid")})).Err()
+		}
+		return mongotest.Drop
+	})
+}
+
 func TestOutageAfterATransactionalHandlerHasSucceededCostsNoAttempt(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for timeouts")
-	for name, inject := range map[string]func(*mongotest.Proxy){
-		"TheCommitIsLost":  func(p *mongotest.Proxy) { p.OnRequest(mongotest.Always(mongotest.Drop, "commitTransaction")) },
-		"ItsReplyIsLost":   func(p *mongotest.Proxy) { p.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction")) },
-		"TheRetryTimesOut": func(p *mongotest.Proxy) { p.OnRequest(mongotest.Once(mongotest.Cut, "update")) },
+	for name, inject := range map[string]func(*bundle, *mongotest.Proxy){
+		"TheCommitIsLost":  loseCommits,
+		"ItsReplyIsLost":   func(_ *bundle, p *mongotest.Proxy) { p.OnReply(mongotest.Always(mongotest.Drop, "commitTransaction")) },
+		"TheRetryTimesOut": func(_ *bundle, p *mongotest.Proxy) { p.OnRequest(mongotest.Once(mongotest.Cut, "update")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -34,7 +49,7 @@ func TestOutageAfterATransactionalHandlerHasSucceededCostsNoAttempt(t *testing.T
 			var isRestored atomic.Bool
 			subscribe(t, bus, "h", func(ctx context.Context, _ outbox.Event[placed]) error {
 				if calls.Add(1) == 1 {
-					defer inject(proxy)
+					defer inject(b, proxy)
 				} else if !isRestored.Load() {
 					<-ctx.Done()
 				}

@@ -2,12 +2,14 @@ package mongotest
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
@@ -33,6 +35,7 @@ func (s *Server) IndexedDatabase(tb testing.TB, schema string, setup func(client
 		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
 		if !tb.Failed() && pooled.reset(ctx, tb) {
+			s.advanceRouterClocks(ctx, tb, client)
 			s.putIdle(schema, pooled)
 			return
 		}
@@ -43,6 +46,30 @@ func (s *Server) IndexedDatabase(tb testing.TB, schema string, setup func(client
 		pooled.recordState(tb.Context(), tb)
 	}
 	return client, pooled.db.Name()
+}
+
+// advanceRouterClocks tells every router the cluster time of client. A router takes a transaction's snapshot at the latest
+// time that it knows, so the next test could otherwise find the documents that a reset has deleted through another router.
+func (s *Server) advanceRouterClocks(ctx context.Context, tb testing.TB, client *mongo.Client) {
+	if !s.sharded {
+		return
+	}
+	ping := bson.D{{Key: "ping", Value: 1}}
+	reply, err := client.Database("admin").RunCommand(ctx, ping).Raw()
+	require.NoError(tb, err)
+	clusterTime, err := bson.Marshal(bson.D{{Key: "$clusterTime", Value: reply.Lookup("$clusterTime")}})
+	require.NoError(tb, err)
+	for _, host := range options.Client().ApplyURI(s.uri).Hosts {
+		router, err := mongo.Connect(options.Client().ApplyURI(s.uri).SetHosts([]string{host}))
+		require.NoError(tb, err)
+		err = router.UseSession(ctx, func(ctx context.Context) error {
+			if err := mongo.SessionFromContext(ctx).AdvanceClusterTime(clusterTime); err != nil {
+				return err
+			}
+			return router.Database("admin").RunCommand(ctx, ping).Err()
+		})
+		require.NoError(tb, errors.Join(err, router.Disconnect(ctx)))
+	}
 }
 
 func (s *Server) takeIdle(schema string) (*pooledDatabase, bool) {
