@@ -24,16 +24,16 @@ import (
 // lockKey leaves a transaction open that has published to key, as a killed process does.
 func (b *bundle) lockKey(t *testing.T, key string) (unlock func()) {
 	t.Helper()
-	ctx, session := b.begin(t)
-	err := b.store.Append(ctx, msg("abandoned", key))
-	// A router's first transaction on a new collection can fail because its routing table is stale.
-	for try := 0; try < 10 && b.server.IsSharded() && isTransientTxnError(err); try++ {
+	for try := 1; ; try++ {
+		ctx, session := b.begin(t)
+		err := b.store.Append(ctx, msg("abandoned", key))
+		// A router's first transaction on a new collection can fail because its routing table is stale.
+		if try == 10 || !b.server.IsSharded() || !isTransientTxnError(err) {
+			require.NoError(t, err)
+			return func() { require.NoError(t, session.AbortTransaction(t.Context())) }
+		}
 		_ = session.AbortTransaction(t.Context())
-		ctx, session = b.begin(t)
-		err = b.store.Append(ctx, msg("abandoned", key))
 	}
-	require.NoError(t, err)
-	return func() { require.NoError(t, session.AbortTransaction(t.Context())) }
 }
 
 func isTransientTxnError(err error) bool {
