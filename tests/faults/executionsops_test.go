@@ -61,7 +61,7 @@ func readOperation(name string, do func(ctx context.Context, store *mongostore.S
 // leaseOperation returns an operation that runs with a freshly claimed lease.
 func leaseOperation(name string, do func(ctx context.Context, store *mongostore.Store, l *mongostore.Lease) error) operation {
 	endsLease := name == "Complete" || name == "Release" || name == "Retry" // only these return ErrUnknownOutcome
-	return operation{name: name, definiteErrors: endsLease, prepare: func(s *fixture) call {
+	return operation{name: name, definiteErrors: endsLease, erasesToken: endsLease, prepare: func(s *fixture) call {
 		l, store, tried := s.createAndClaim(), s.executions(s.proxied), false
 		return func(ctx context.Context) error {
 			err := do(ctx, store, l)

@@ -193,6 +193,7 @@ type operation struct {
 	ignored         []string // fields and collections that legitimately record earlier attempts
 	dropCollections bool     // starts with all collections dropped
 	noDuplicates    bool     // the server cannot distinguish a duplicated command from a second call
+	erasesToken     bool     // removes the lease token, so a duplicated command gets ErrLeaseLost, as a second call does
 }
 
 // runRepairs triggers the outbox's background repairs with an empty claim, so that states are comparable.

@@ -73,6 +73,7 @@ type lossyCase struct {
 	expectedStates map[string]string // database state after one successful call, by operation name
 
 	faultsStopped atomic.Bool // the proxy forwards all messages, and still tracks the replies to delayed commands
+	wasDuplicated atomic.Bool // the proxy has sent an update twice, and the client got only the second reply
 
 	mu       sync.Mutex
 	rnd      *rand.Rand
@@ -109,6 +110,9 @@ func (s *lossyCase) startFaults() {
 		case n < 120:
 			return late(m, mongotest.Delay(time.Duration(s.randIntN(50))*time.Millisecond))
 		case n < 170 && !inTransaction(m) && !s.op.noDuplicates:
+			if m.Command == "update" {
+				s.wasDuplicated.Store(true)
+			}
 			return mongotest.Twice
 		}
 		return mongotest.Pass
@@ -189,6 +193,8 @@ func (s *lossyCase) run() {
 				atomic.AddInt64(&s.record.Unknown, 1)
 			}
 			unknown = true
+		case s.op.erasesToken && s.wasDuplicated.Load() && errors.Is(err, mongostore.ErrLeaseLost):
+			// The error is the true result of the second copy. The final state shows whether the first was applied once.
 		case s.op.definiteErrors && !unknown:
 			s.awaitInFlight()
 			if got := s.state(s.op); got != before {
