@@ -82,7 +82,11 @@ func TestHandlerThatIgnoresAServerErrorUsesUpItsAttempts(t *testing.T) {
 	}, lastAttempt)
 	b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 
-	for range maxPostponements / 2 { // a timeout that happens to interrupt the completion looks like an outage
+	calls := maxPostponements / 2 // a timeout that happens to interrupt the completion looks like an outage
+	if b.server.IsSharded() {
+		calls = maxPostponements + 1 // if the error was on another shard than the delivery, only the commit fails, as in an outage
+	}
+	for range calls {
 		drain(t, bus)
 		b.clock.Advance(time.Minute)
 	}
