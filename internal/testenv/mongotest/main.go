@@ -3,7 +3,9 @@ package mongotest
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
@@ -25,12 +27,24 @@ func Main(m *testing.M) {
 	}
 	stopShared()
 	if code == 0 {
-		if err := goleak.Find(goleak.IgnoreAnyFunction(reaperConnection)); err != nil {
+		if err := findLeakedGoroutines(); err != nil {
 			fmt.Fprintln(os.Stderr, "mongostore: tests leaked goroutines:", err)
 			code = 1
 		}
 	}
 	os.Exit(code)
+}
+
+// findLeakedGoroutines waits longer for a notifier than goleak does. Behind a router, a busy notifier sends its last
+// notification up to a second late, and only then exits.
+func findLeakedGoroutines() error {
+	deadline := time.Now().Add(Timeout)
+	for {
+		err := goleak.Find(goleak.IgnoreAnyFunction(reaperConnection))
+		if err == nil || !strings.Contains(err.Error(), "notify.(*Notifier).sendLoop") || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 // MainWithReplicaSet is [Main] for a package whose tests call mongostoretest.Database: it makes
