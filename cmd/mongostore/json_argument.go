@@ -66,7 +66,10 @@ func findJSONError(text string) (offset int, reason string) {
 	if offset = max(int(syntaxErr.Offset)-1, 0); offset >= len(text) {
 		return len(text), "unexpected end of input"
 	}
-	// Package json quotes only the first byte of a character, which would show a typographic quote as 'â'.
+	for !utf8.RuneStart(text[offset]) { // since Go 1.27, the offset is that of a character's last byte
+		offset--
+	}
+	// Before Go 1.27, package json quotes only the first byte of a character, which would show a typographic quote as 'â'.
 	r, _ := utf8.DecodeRuneInString(text[offset:])
 	return offset, strings.Replace(syntaxErr.Error(), strconv.QuoteRune(rune(text[offset])), strconv.QuoteRune(r), 1)
 }

@@ -26,6 +26,7 @@ func TestMalformedJSONIsReportedWithItsPosition(t *testing.T) {
 		`{"a":1,}`:                    "line 1, column 8: invalid character '}' looking for beginning of object key",
 		"{\r\n  \"é\": 1 2\r\n}":      "line 2, column 10: invalid character '2' after object key:value pair",
 		"{“a”:1}":                     "line 1, column 2: invalid character '“'",
+		"[1,é]":                       "line 1, column 4: invalid character 'é'",
 		`{"a":`:                       "line 1, column 6: unexpected end",
 		"tru":                         "line 1, column 4: unexpected end",
 		"{}\n{}":                      "line 2, column 1: invalid character '{' after top-level value",
