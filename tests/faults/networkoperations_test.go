@@ -110,7 +110,7 @@ func (s *lossyCase) startFaults() {
 		case n < 120:
 			return late(m, mongotest.Delay(time.Duration(s.randIntN(50))*time.Millisecond))
 		case n < 170 && !inTransaction(m) && !s.op.noDuplicates:
-			if m.Command == "update" {
+			if isRetryable := !m.Request.Lookup("txnNumber").IsZero(); m.Command == "update" && !isRetryable {
 				s.wasDuplicated.Store(true)
 			}
 			return mongotest.Twice
@@ -124,8 +124,10 @@ func (s *lossyCase) startFaults() {
 		switch n := s.randIntN(1000); {
 		case s.faultsStopped.Load():
 		case n < 80:
+			s.wasDuplicated.Store(false)
 			return mongotest.Cut
 		case n < 90:
+			s.wasDuplicated.Store(false)
 			return mongotest.Drop
 		case n < 120:
 			return mongotest.Delay(time.Duration(s.randIntN(50)) * time.Millisecond)
@@ -183,7 +185,8 @@ func (s *lossyCase) run() {
 		}
 		err := do(ctx)
 		cancel()
-		if err == nil {
+		// For a second copy, ErrLeaseLost is the true result. The final state shows whether the first copy was applied once.
+		if err == nil || s.op.erasesToken && s.wasDuplicated.Load() && errors.Is(err, mongostore.ErrLeaseLost) {
 			break
 		}
 		errs = append(errs, err)
@@ -193,8 +196,6 @@ func (s *lossyCase) run() {
 				atomic.AddInt64(&s.record.Unknown, 1)
 			}
 			unknown = true
-		case s.op.erasesToken && s.wasDuplicated.Load() && errors.Is(err, mongostore.ErrLeaseLost):
-			// The error is the true result of the second copy. The final state shows whether the first was applied once.
 		case s.op.definiteErrors && !unknown:
 			s.awaitInFlight()
 			if got := s.state(s.op); got != before {
