@@ -190,11 +190,14 @@ func TestTransactionThatSignalsItsRunCanFillTheBuffer(t *testing.T) {
 		e, calls := f.engineOn(f.client, mongostore.Config{Clock: f.clock, OpTimeout: 2 * time.Second}, flow.Options{}), 0
 		start(f, flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
 			return flow.Transaction(c, "s", func(ctx context.Context) (int, error) {
+				if err := e.Signal(ctx, "r", "note", nil, ""); err != nil {
+					return 0, err // conflicts with the stream's creation do not count, because their number depends on the server's speed
+				}
 				if calls++; calls > 4 {
 					return 0, mongostore.Permanent(errors.New("four attempts have made no progress"))
 				}
 				big := strings.Repeat("x", 600<<10)
-				return 0, errors.Join(e.Signal(ctx, "r", "note", nil, ""), emitAll(ctx, big, big, "end"))
+				return 0, emitAll(ctx, big, big, "end")
 			})
 		}), "r", 0)
 		f.clock.RunFor(t, 2*time.Minute, e)
