@@ -230,7 +230,9 @@ func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, han
 			return err
 		}
 		isInTime := ctx.Err() == nil
-		err = sub.bus.store.Complete(ctx, d) // fails permanently if the handler has ignored an error that aborted the transaction
+		// If the handler has ignored an error that aborted the transaction, Complete fails permanently. On shards, perhaps only
+		// the commit fails, which looks like an outage.
+		err = sub.bus.store.Complete(ctx, d)
 		hasSucceeded = hasSucceeded || isInTime && (err == nil || mongox.IsTransient(err))
 		return err
 	})
