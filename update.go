@@ -66,14 +66,18 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 func (s *Store) updateOnce(
 	ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error, afterUnknownOutcome bool,
 ) (res CommitResult, again bool, err error) {
+	// After a commit that may have been applied, a later error alone would tell the caller that nothing was committed.
+	keepUnknownOutcome := func(err error) error {
+		if err != nil && afterUnknownOutcome && !errors.Is(err, ErrUnknownOutcome) {
+			return &unknownOutcomeError{executionID: id, cause: err}
+		}
+		return err
+	}
 	cached := opts.EventID == "" && s.leaseScopeFor(ctx, id).tryLoadCachedExecution(exe)
 	if !cached {
 		seen, err := s.loadOrCreate(ctx, id, exe, opts)
-		if err != nil && afterUnknownOutcome { // with the load's error alone, the caller would assume that nothing was committed
-			err = &unknownOutcomeError{executionID: id, cause: err}
-		}
 		if err != nil {
-			return CommitResult{}, false, err
+			return CommitResult{}, false, keepUnknownOutcome(err)
 		}
 		if seen {
 			return CommitResult{Version: exe.ExecutionHeader().Version, Deduplicated: true}, false, nil
@@ -100,7 +104,7 @@ func (s *Store) updateOnce(
 	if again && cached {
 		return s.updateOnce(ctx, id, exe, opts, fn, false)
 	}
-	return res, again, err
+	return res, again, keepUnknownOutcome(err)
 }
 
 func (s *Store) commitUntilOutcomeKnown(ctx context.Context, exe Execution, ch *Changes) (CommitResult, error) {

@@ -182,6 +182,30 @@ var outcomeUnknownTests = serverTests{
 		require.ErrorIs(t, err, mongostore.ErrNotFound)
 	},
 
+	"UpdateWhoseSecondCommitFailsReturnsErrUnknownOutcome": func(t *testing.T, h *harness) {
+		b := h.bundle(t).withProxy(t)
+		b.create(t, "o")
+		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+			if m.Command != "update" || m.N > 1 {
+				return mongotest.Pass
+			}
+			assertNoError(t, b.direct.Delete(context.Background(), "o", 2))
+			return mongotest.Cut
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		calls := 0
+		_, err := b.store.Update(ctx, "o", &order{}, mongostore.UpdateOptions{EventID: "e", Create: true}, func(*mongostore.Changes) error {
+			if calls++; calls == 2 {
+				cancel()
+			}
+			return nil
+		})
+		require.Equal(t, 2, calls)
+		require.ErrorIs(t, err, context.Canceled)
+		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome, "the first commit was applied")
+	},
+
 	"LeaseCallsWhoseReadBackFailsReturnErrUnknownOutcome": func(t *testing.T, h *harness) {
 		b := h.withIndexes(t).withProxy(t)
 		for name, finish := range map[string]func(context.Context, *mongostore.Lease) error{
