@@ -99,6 +99,8 @@ func (a *app) toExitError(err error) *exitError {
 		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see docs/servers.md#atlas"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
+	case errors.Is(err, mongostore.ErrUnknownOutcome): // it also matches its cause, and the cases below imply that nothing was changed
+		return &exitError{exitServerError, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case admin.UnrepairablePart(err) != "":
 		return &exitError{exitProblemFound, err.Error(), "see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, mongostore.ErrDamaged):
@@ -109,8 +111,6 @@ func (a *app) toExitError(err error) *exitError {
 		return &exitError{exitNotFound, err.Error(), ""}
 	case errors.Is(err, mongostore.ErrInvalid):
 		return &exitError{exitUsage, err.Error(), ""}
-	case errors.Is(err, mongostore.ErrUnknownOutcome):
-		return &exitError{exitServerError, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case errors.Is(err, context.DeadlineExceeded):
 		return &exitError{exitServerError, "timed out waiting for the server",
 			"check its load, and run `mongostore " + a.withStore("doctor") + "` to find missing indexes"}

@@ -80,7 +80,8 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 // skipIfRefused turns an error with which package flow refuses to change a run into a skipError. It keeps the error's text, which says what
 // to do instead. It returns other errors unchanged.
 func skipIfRefused(err error, hint string) error {
-	if errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge) {
+	isRefused := errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge)
+	if isRefused && !errors.Is(err, mongostore.ErrUnknownOutcome) {
 		return cannotChange(strings.TrimPrefix(err.Error(), "flow: "), hint)
 	}
 	return err
