@@ -77,7 +77,6 @@ func (x *executionBackend) planRunChange(ctx context.Context, id string, c runCh
 // skipIfRunRejects turns an error that concerns only one run into a skipError.
 func (a *app) skipIfRunRejects(id string, err error) error {
 	switch {
-	case errors.Is(err, mongostore.ErrUnknownOutcome): // whatever its cause, the run may have been changed
 	case errors.Is(err, flow.ErrTooManySignals):
 		return cannotChange(a.nameItem(id)+" has too many unread signals", "check the signal's name, and that an engine runs this queue")
 	case errors.Is(err, flow.ErrFinished), errors.Is(err, mongostore.ErrDamaged), errors.Is(err, mongostore.ErrNotFound):

@@ -85,6 +85,8 @@ func (a *app) toExitError(err error) *exitError {
 		return known
 	case errors.Is(err, context.Canceled):
 		return &exitError{exitInterrupted, "interrupted", ""}
+	case errors.Is(err, mongostore.ErrUnknownOutcome): // it also matches its cause, which alone would imply that nothing was changed
+		return &exitError{exitServerError, "the change may or may not have been applied (" + err.Error() + ")", "run the command again"}
 	case errors.As(err, &selectionErr):
 		return serverSelectionExitError(selectionErr.Desc)
 	case mongox.IsLoginFailure(err):
@@ -99,8 +101,6 @@ func (a *app) toExitError(err error) *exitError {
 		return &exitError{exitServerError, "Atlas rejected the command (" + serverMessage(err) + ")", "see docs/servers.md#atlas"}
 	case errors.Is(err, outbox.ErrNoTransactions):
 		return &exitError{exitServerError, "the outbox requires a replica set, but the server is a standalone", "convert it to a replica set; one member is enough"}
-	case errors.Is(err, mongostore.ErrUnknownOutcome): // it also matches its cause, and the cases below imply that nothing was changed
-		return &exitError{exitServerError, "the server's reply was lost, so the change may or may not have been applied", "run the command again"}
 	case admin.UnrepairablePart(err) != "":
 		return &exitError{exitProblemFound, err.Error(), "see docs/runbook.md#a-document-is-damaged"}
 	case errors.Is(err, mongostore.ErrDamaged):

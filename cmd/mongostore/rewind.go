@@ -80,8 +80,7 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 // skipIfRefused turns an error with which package flow refuses to change a run into a skipError. It keeps the error's text, which says what
 // to do instead. It returns other errors unchanged.
 func skipIfRefused(err error, hint string) error {
-	isRefused := errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge)
-	if isRefused && !errors.Is(err, mongostore.ErrUnknownOutcome) {
+	if errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge) {
 		return cannotChange(strings.TrimPrefix(err.Error(), "flow: "), hint)
 	}
 	return err
