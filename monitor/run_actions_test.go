@@ -9,10 +9,12 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -61,6 +63,27 @@ func TestResubmittedSignalIsSentOnce(t *testing.T) {
 	runs.Drain(t)
 	require.Contains(t, visibleText(t, pages, runURL("r")), "Result 1")
 	require.Equal(t, http.StatusSeeOther, post(t, pages, runURL("r"), form).Code, "the run has finished since")
+}
+
+// The signal is stored, but its reply is lost, and the run is deleted before the store can read the outcome.
+func TestUnconfirmedSignalIsNotReportedAsAMissingRun(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	signalledVersion := runs.Describe(t, "r").Summary.Version + 1
+	proxy := mongotest.NewProxy(t, mongotest.ReplicaSet(t).Addr(t))
+	proxied := monitortest.OpenRuns(t, mongotest.Connect(t, proxy.URI(), options.Client().SetRetryWrites(false)), runs.Database, nil)
+	pages := monitor.New(proxied.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
+	form := signalForm(t, pages, "r", "1")
+	deleteRun := sync.OnceValue(func() error { return runs.Engine.Store().Delete(t.Context(), "r", signalledVersion) })
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "update" && m.N == 1 && deleteRun() == nil {
+			return mongotest.Cut
+		}
+		return mongotest.Pass
+	})
+	requireErrorPage(t, post(t, pages, runURL("r"), form), http.StatusNotFound, "may or may not have been applied")
+	require.NoError(t, deleteRun())
 }
 
 func TestRejectedRunActionsChangeNothing(t *testing.T) {
