@@ -66,7 +66,7 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 func (s *Store) updateOnce(
 	ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error, afterUnknownOutcome bool,
 ) (res CommitResult, again bool, err error) {
-	// After a commit that may have been applied, a later error alone would tell the caller that nothing was committed.
+	// After a commit that may have been applied, a later error alone would imply that nothing was committed.
 	keepUnknownOutcome := func(err error) error {
 		if err != nil && afterUnknownOutcome && !errors.Is(err, ErrUnknownOutcome) {
 			return &unknownOutcomeError{executionID: id, cause: err}

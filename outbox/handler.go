@@ -230,8 +230,8 @@ func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, han
 			return err
 		}
 		isInTime := ctx.Err() == nil
-		// If the handler has ignored an error that aborted the transaction, Complete fails permanently. On shards, perhaps only
-		// the commit fails, which looks like an outage.
+		// If the handler has ignored an error that aborted the transaction, Complete's error is not transient, so the attempt
+		// counts. On a sharded cluster, the commit may be the first to fail, which looks like an outage.
 		err = sub.bus.store.Complete(ctx, d)
 		hasSucceeded = hasSucceeded || isInTime && (err == nil || mongox.IsTransient(err))
 		return err
