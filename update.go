@@ -51,13 +51,10 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	var afterUnknownOutcome bool
 	for {
 		res, again, err := s.updateOnce(ctx, id, exe, opts, fn, afterUnknownOutcome)
-		if !again || once || ctx.Err() != nil {
+		if !again || once || ctx.Err() != nil || !wait.For(ctx, randomRetryDelay()) {
 			return res, err
 		}
-		afterUnknownOutcome = afterUnknownOutcome || errors.Is(err, ErrUnknownOutcome)
-		if !wait.For(ctx, randomRetryDelay()) {
-			return CommitResult{}, err
-		}
+		afterUnknownOutcome = errors.Is(err, ErrUnknownOutcome) // once it is true, every later commit's error matches too
 	}
 }
 

@@ -31,8 +31,8 @@ func toPageError(err error) *pageError {
 		p = classifyStoreErrorAsPageError(err)
 		p.Detail = err.Error()
 	}
-	if errors.Is(err, mongostore.ErrUnknownOutcome) { // the page of its cause would imply that nothing was changed
-		p.Title, p.Text = "Unknown outcome", "The change may or may not have been applied. Check that before you repeat it."
+	if errors.Is(err, mongostore.ErrUnknownOutcome) { // the page and status of its cause would imply that nothing was changed
+		return &pageError{max(p.Code, http.StatusServiceUnavailable), "Unknown outcome", "The change may or may not have been applied.", p.Detail}
 	}
 	return p
 }

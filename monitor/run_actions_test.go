@@ -82,7 +82,7 @@ func TestUnconfirmedSignalIsNotReportedAsAMissingRun(t *testing.T) {
 		}
 		return mongotest.Pass
 	})
-	requireErrorPage(t, post(t, pages, runURL("r"), form), http.StatusNotFound, "may or may not have been applied")
+	requireErrorPage(t, post(t, pages, runURL("r"), form), http.StatusServiceUnavailable, "may or may not have been applied")
 	require.NoError(t, deleteRun())
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -77,6 +78,16 @@ func (a *app) logf(format string, args ...any) {
 
 // toExitError translates any error into a message and exit code for the operator.
 func (a *app) toExitError(err error) *exitError {
+	cause := a.describeCause(err)
+	if !errors.Is(err, mongostore.ErrUnknownOutcome) {
+		return cause
+	}
+	// The cause alone would imply that nothing was changed. An interruption keeps its higher exit code.
+	return &exitError{max(cause.exitCode, exitServerError), "the change may or may not have been applied: " + cause.problem,
+		cmp.Or(cause.suggestedFix, "run the command again")}
+}
+
+func (a *app) describeCause(err error) *exitError {
 	var known *exitError
 	var selectionErr topology.ServerSelectionError
 	const privilegesHint = "see the required privileges in docs/reference.md#privileges"
@@ -85,8 +96,6 @@ func (a *app) toExitError(err error) *exitError {
 		return known
 	case errors.Is(err, context.Canceled):
 		return &exitError{exitInterrupted, "interrupted", ""}
-	case errors.Is(err, mongostore.ErrUnknownOutcome): // it also matches its cause, which alone would imply that nothing was changed
-		return &exitError{exitServerError, "the change may or may not have been applied (" + err.Error() + ")", "run the command again"}
 	case errors.As(err, &selectionErr):
 		return serverSelectionExitError(selectionErr.Desc)
 	case mongox.IsLoginFailure(err):
