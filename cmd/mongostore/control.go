@@ -151,7 +151,7 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 			err := e.Signal(ctx, id, name, payload, key)
 			if key == "" && errors.Is(err, mongostore.ErrUnknownOutcome) {
 				return &exitError{exitServerError, "the server's reply was lost, so the signal may or may not have been sent to " + a.nameItem(id),
-					"check with " + a.suggest("show", id) + " before you send it again; with -key, a repeat is safe"}
+					"check with " + a.suggest("show", id) + " before you send it again; it had no -key, so any repeat may deliver it twice"}
 			}
 			return err
 		},
