@@ -20,6 +20,17 @@ func exerciseOutcomeUnknown(t *testing.T, h *harness) {
 	h.run(t, outcomeUnknownTests)
 }
 
+// deleteAndCutFirstUpdate loses the reply to the first update, after it has deleted the version that the update wrote.
+func deleteAndCutFirstUpdate(t *testing.T, store *mongostore.Store, id string, version int64) func(*mongotest.Message) mongotest.Action {
+	return func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "update" || m.N > 1 {
+			return mongotest.Pass
+		}
+		assertNoError(t, store.Delete(context.Background(), id, version))
+		return mongotest.Cut
+	}
+}
+
 // newerOrder is order with a field added by a later release of the program.
 type newerOrder struct {
 	order
@@ -169,13 +180,7 @@ var outcomeUnknownTests = serverTests{
 	"UpdateWhoseReloadFailsReturnsErrUnknownOutcome": func(t *testing.T, h *harness) {
 		b := h.bundle(t).withProxy(t)
 		b.create(t, "o")
-		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Command != "update" || m.N > 1 {
-				return mongotest.Pass
-			}
-			assertNoError(t, b.direct.Delete(context.Background(), "o", 2))
-			return mongotest.Cut
-		})
+		b.proxy.OnReply(deleteAndCutFirstUpdate(t, b.direct, "o", 2))
 		opts := mongostore.UpdateOptions{EventID: "e"}
 		_, err := b.store.Update(t.Context(), "o", &order{}, opts, func(*mongostore.Changes) error { return nil })
 		require.ErrorIs(t, err, mongostore.ErrUnknownOutcome)
@@ -185,13 +190,7 @@ var outcomeUnknownTests = serverTests{
 	"UpdateWhoseSecondCommitFailsReturnsErrUnknownOutcome": func(t *testing.T, h *harness) {
 		b := h.bundle(t).withProxy(t)
 		b.create(t, "o")
-		b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-			if m.Command != "update" || m.N > 1 {
-				return mongotest.Pass
-			}
-			assertNoError(t, b.direct.Delete(context.Background(), "o", 2))
-			return mongotest.Cut
-		})
+		b.proxy.OnReply(deleteAndCutFirstUpdate(t, b.direct, "o", 2))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		calls := 0
