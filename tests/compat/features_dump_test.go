@@ -60,6 +60,15 @@ func requireSnapshots(t *testing.T, db *mongo.Database, dumped map[string]map[st
 	}
 }
 
+// requireDocuments checks, without the library, that each filter matches a document of its collection.
+func requireDocuments(t *testing.T, db *mongo.Database, dumped map[string][]bson.M) {
+	for collection, filters := range dumped {
+		for _, filter := range filters {
+			require.NoError(t, db.Collection(collection).FindOne(t.Context(), filter).Err(), "%s: %v", collection, filter)
+		}
+	}
+}
+
 // containsJSON reports whether value has all members of part. Arrays must have the same length, but may differ in order.
 func containsJSON(value, part any) bool {
 	switch part := part.(type) {

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/tests/compat/stored"
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
@@ -73,6 +75,27 @@ func requireEffectsOnce(t *testing.T, app *wf.App, crashed ...string) map[string
 		requireLastAttemptsStored(t, run, logs)
 	}
 	return logs
+}
+
+// requireNewEffects returns, by run, the names of the steps that were attempted since before, once for each attempt. It checks that no step
+// was repeated, except those that a rewind has dropped from the run "rewound".
+func requireNewEffects(t *testing.T, app *wf.App, before map[string]wf.StepLog) map[string]string {
+	t.Helper()
+	logs, err := app.Effects.Read(t.Context())
+	require.NoError(t, err)
+	performed := map[string]string{}
+	for _, step := range slices.Sorted(maps.Keys(logs)) {
+		id, name, _ := strings.Cut(step, " ")
+		for range logs[step].Attempts[len(before[step].Attempts):] {
+			performed[id] = strings.TrimSpace(performed[id] + " " + name)
+		}
+		if step == "rewound tax" || step == "rewound ship" {
+			requireRepeatedIfDropped(t, before[step], logs[step], true)
+		} else {
+			require.NoError(t, checkStepLog(logs[step], []string{stored.CrashedProcess}))
+		}
+	}
+	return performed
 }
 
 // requireLastAttemptsStored checks that no step of run was attempted after its checkpoint.

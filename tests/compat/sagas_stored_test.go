@@ -2,9 +2,7 @@ package compat
 
 import (
 	"context"
-	"maps"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -79,7 +77,7 @@ var dumpedSagas = map[string]map[string]string{
 
 func requireDumpedSagas(t *testing.T, db *mongo.Database) {
 	requireSnapshots(t, db, dumpedSagas)
-	for collection, filters := range map[string][]bson.M{
+	requireDocuments(t, db, map[string][]bson.M{
 		"flow_checkpoints": {
 			{"_id.run": "open", "_id.name": "action hotel", "kind": "action", "action": "book"},
 			{"_id.run": "kept", "_id.name": "keep hotel", "kind": "keep"},
@@ -90,11 +88,7 @@ func requireDumpedSagas(t *testing.T, db *mongo.Database) {
 		limitsCollection: {
 			{"_id": "tenants", "status": "SPLIT"}, {"_id.holder_of": "tenants", "run": "busy-1"}, {"_id.starts_of": "tenants", "_id.key": "spent"},
 		},
-	} {
-		for _, filter := range filters {
-			require.NoError(t, db.Collection(collection).FindOne(t.Context(), filter).Err(), "%v", filter)
-		}
-	}
+	})
 }
 
 // TestStoredSagas reads the actions, requests, repairs and split limit of each release since 2417f21, and continues the runs to their ends.
@@ -130,7 +124,10 @@ func TestStoredSagas(t *testing.T) {
 		stats, err := app.Engines[""].Stats(ctx)
 		require.NoError(t, err)
 		require.Zero(t, stats)
-		requireSagaEffects(t, app, logs)
+		effects := requireNewEffects(t, app.App, logs)
+		for id, want := range storedSagaRuns {
+			assert.Equal(t, want.effects, effects[id], id)
+		}
 	})
 }
 
@@ -163,25 +160,4 @@ func continueStoredSagas(t *testing.T, engine *flow.Engine, clock *mongostoretes
 	}
 	drainAfter(stored.SagaQuota.Per-61*time.Minute, map[string]string{"busy-2": "DONE", "spent-3": waitsForSpent})
 	drainAfter(time.Minute+stored.SagaQuota.Per/32, map[string]string{"spent-3": "DONE"}) // a start counts for up to Per/32 longer
-}
-
-// requireSagaEffects compares the attempts with those that the release had made.
-func requireSagaEffects(t *testing.T, app *stored.SagaApp, before map[string]wf.StepLog) {
-	logs, err := app.Effects.Read(t.Context())
-	require.NoError(t, err)
-	performed := map[string][]string{}
-	for _, step := range slices.Sorted(maps.Keys(logs)) {
-		id, name, _ := strings.Cut(step, " ")
-		for range logs[step].Attempts[len(before[step].Attempts):] {
-			performed[id] = append(performed[id], name)
-		}
-		if step == "rewound tax" || step == "rewound ship" {
-			requireRepeatedIfDropped(t, before[step], logs[step], true)
-		} else {
-			require.NoError(t, checkStepLog(logs[step], []string{stored.CrashedProcess}))
-		}
-	}
-	for id, want := range storedSagaRuns {
-		assert.Equal(t, want.effects, strings.Join(performed[id], " "), id)
-	}
 }

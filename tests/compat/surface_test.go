@@ -37,7 +37,8 @@ func TestCommand(t *testing.T) {
 // requireEveryFlagIsUsed checks that the command lines of package surface cover every flag, for recording releases.
 func requireEveryFlagIsUsed(t *testing.T, program string) {
 	used := map[string][]string{}
-	for _, line := range slices.Concat(surface.CommandLines, surface.FeatureCommandLines, surface.SagaCommandLines) {
+	lines := slices.Concat(surface.CommandLines, surface.FeatureCommandLines, surface.SagaCommandLines, surface.RecoveryCommandLines)
+	for _, line := range lines {
 		if args := strings.Fields(line); slices.Contains(args, "-json") || slices.Contains(args, "-ids") {
 			used[args[0]] = append(used[args[0]], args[1:]...)
 		}

@@ -46,6 +46,11 @@ var populate = map[string]func(ctx context.Context, uri string, db *mongo.Databa
 		read, err := stored.ReadSagas(ctx, db)
 		return map[string]any{"sagas": read}, err
 	},
+	"recovery": func(ctx context.Context, _ string, db *mongo.Database) (map[string]any, error) {
+		writeErr := stored.WriteRecovery(ctx, db)
+		read, err := stored.ReadRecovery(ctx, db)
+		return map[string]any{"recovery": read}, errors.Join(writeErr, err)
+	},
 }
 
 // recordSuites dumps the database of each suite, and records the command and the monitor on restored copies.

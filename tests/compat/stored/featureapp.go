@@ -48,9 +48,13 @@ func OpenFeatures(db *mongo.Database, clock mongostore.Clock, opts wf.Options) (
 // openWithLimits returns an application whose first queue has the limits.
 func openWithLimits(db *mongo.Database, clock mongostore.Clock, opts wf.Options, limits map[string]flow.Limit) (*wf.App, error) {
 	opts.Backoff = time.Hour
+	configure := opts.Configure
 	opts.Configure = func(o *flow.Options) {
 		if o.Queue == "" {
 			o.Limits = limits
+		}
+		if configure != nil {
+			configure(o)
 		}
 	}
 	cfg := Config(db.Name(), "", clock)

@@ -127,12 +127,11 @@ func ReadIncident(ctx context.Context, db *mongo.Database) (*Incident, error) {
 	}
 	listed, listErr := store.List(ctx, mongostore.ListOptions{Labels: map[string]string{"owner": "ada"}})
 	due, inspectErr := store.Inspect(ctx, "due")
-	stuck, stuckErr := store.Stuck(ctx, mongostore.StuckOptions{})
-	failing, outboxErr := events.Stuck(ctx, outbox.StuckOptions{})
-	if err := errors.Join(listErr, inspectErr, stuckErr, outboxErr); err != nil {
+	stuck, stuckErr := readStuck(ctx, store, events)
+	if err := errors.Join(listErr, inspectErr, stuckErr); err != nil {
 		return nil, err
 	}
-	result := &Incident{Labels: map[string]map[string]string{}, Carried: map[string]map[string]string{}}
+	result := &Incident{Labels: map[string]map[string]string{}, Carried: map[string]map[string]string{}, Stuck: stuck}
 	for _, row := range listed.Items {
 		result.Labels[row.ID] = row.Labels()
 	}
@@ -145,11 +144,21 @@ func ReadIncident(ctx context.Context, db *mongo.Database) (*Incident, error) {
 	for _, e := range due.Timers {
 		result.Carried[e.EntryID()] = e.Carried()
 	}
+	return result, nil
+}
+
+// readStuck returns a line for each stuck entry and delivery.
+func readStuck(ctx context.Context, store *mongostore.Store, events *outbox.Store) (lines []string, _ error) {
+	stuck, stuckErr := store.Stuck(ctx, mongostore.StuckOptions{})
+	failing, outboxErr := events.Stuck(ctx, outbox.StuckOptions{})
+	if err := errors.Join(stuckErr, outboxErr); err != nil {
+		return nil, err
+	}
 	for _, s := range stuck.Items {
-		result.Stuck = append(result.Stuck, fmt.Sprint([]any{s.Entry.EntryID(), s.Attempts, s.LastError, s.Since, s.RetryAt, s.LeasedUntil}))
+		lines = append(lines, fmt.Sprint([]any{s.Entry.EntryID(), s.Attempts, s.LastError, s.Since, s.RetryAt, s.LeasedUntil}))
 	}
 	for _, d := range failing.Items {
-		result.Stuck = append(result.Stuck, fmt.Sprint([]any{d.ID, d.Status, d.Attempt, d.LastError, d.DueAt, d.Until}))
+		lines = append(lines, fmt.Sprint([]any{d.ID, d.Status, d.Attempt, d.LastError, d.DueAt, d.Until}))
 	}
-	return result, nil
+	return lines, nil
 }

@@ -97,20 +97,24 @@ func (a *FeatureApp) ReadAll(ctx context.Context) (*Features, error) {
 	runs, runsErr := a.readRuns(ctx)
 	limits, limitsErr := engine.LimitStats(ctx)
 	s, statsErr := engine.Stats(ctx)
-	if err := errors.Join(runsErr, limitsErr, statsErr); err != nil {
+	failing, failingErr := readFailing(ctx, engine)
+	if err := errors.Join(runsErr, limitsErr, statsErr, failingErr); err != nil {
 		return nil, err
 	}
-	read := &Features{
-		Runs: runs, Limits: copyLimits(limits),
+	return &Features{
+		Runs: runs, Limits: copyLimits(limits), Failing: failing,
 		Stats: QueueStats{s.Pending, s.Due, s.Leased, s.Retrying, s.Failing, s.Blocked, s.StoppedSchedules, s.OldestFailure},
-	}
+	}, nil
+}
+
+func readFailing(ctx context.Context, engine *flow.Engine) (failing []FailingRun, _ error) {
 	for f, err := range engine.Failing(ctx) {
 		if err != nil {
 			return nil, err
 		}
-		read.Failing = append(read.Failing, FailingRun{f.Summary.ID, f.Call, f.Error, f.Attempts, f.Since})
+		failing = append(failing, FailingRun{f.Summary.ID, f.Call, f.Error, f.Attempts, f.Since})
 	}
-	return read, nil
+	return failing, nil
 }
 
 func (a *FeatureApp) readRuns(ctx context.Context) (map[string]FeatureRun, error) {

@@ -23,7 +23,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// CommandLines covers every subcommand and flag, together with FeatureCommandLines. The lines run in order, and the later
+// CommandLines covers every subcommand and flag, together with the lines of the other suites. The lines run in order, and the later
 // ones modify the database.
 var CommandLines = []string{
 	"help", "help list", "list -h", "nonsense", "list -nonsense", "show", "show missing", "list -handler due",
@@ -82,7 +82,7 @@ func Command(ctx context.Context, program, uri string, db *mongo.Database) ([]st
 		return nil, err
 	}
 	err = r.run(ctx, "list -json -begins malformed")
-	return r.sortedFacts(), err
+	return sortFacts(r.facts), err
 }
 
 // commandWith returns a function like Command that runs only the given lines.
@@ -90,7 +90,7 @@ func commandWith(lines []string) func(context.Context, string, string, *mongo.Da
 	return func(ctx context.Context, program, uri string, db *mongo.Database) ([]string, error) {
 		r := &commandRecorder{program: program, variables: map[string]string{"URI": uri, "DB": db.Name(), "SPACE": " "}}
 		err := r.runAll(ctx, lines)
-		return r.sortedFacts(), err
+		return sortFacts(r.facts), err
 	}
 }
 
@@ -128,8 +128,8 @@ func (r *commandRecorder) addFact(format string, args ...any) {
 	r.facts = append(r.facts, fmt.Sprintf(format, args...))
 }
 
-func (r *commandRecorder) sortedFacts() []string {
-	return slices.Compact(slices.Sorted(slices.Values(r.facts)))
+func sortFacts(facts []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(facts)))
 }
 
 func (r *commandRecorder) runAll(ctx context.Context, lines []string) error {
@@ -161,12 +161,16 @@ func (r *commandRecorder) interruptWhileConnecting(ctx context.Context, silent n
 }
 
 func (r *commandRecorder) run(ctx context.Context, line string) error {
-	args := strings.Fields(line)
+	words, input, hasInput := strings.Cut(line, " <<< ") // the text for standard input follows, as in bash
+	args := strings.Fields(words)
 	for i, arg := range args {
 		args[i] = os.Expand(arg, func(name string) string { return r.variables[name] })
 	}
 	cmd := exec.CommandContext(ctx, r.program, args...)
 	cmd.Env = []string{"MONGOSTORE_URI=" + r.variables["URI"], "MONGOSTORE_DB=" + r.variables["DB"]}
+	if hasInput {
+		cmd.Stdin = strings.NewReader(input)
+	}
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
@@ -219,7 +223,7 @@ func (r *commandRecorder) addRows(line string, args []string, rows []map[string]
 }
 
 // enumField matches JSON fields with enumerated values, which scripts may compare.
-var enumField = regexp.MustCompile(`\.(level|check|kind|status)$|^schedules: field \.(state|last_status)$`)
+var enumField = regexp.MustCompile(`\.(level|check|kind|status|ended_by)$|^schedules: field \.(state|last_status)$`)
 
 func (r *commandRecorder) addFields(path string, value any) {
 	switch value := value.(type) {

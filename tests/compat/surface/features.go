@@ -18,8 +18,9 @@ var FeatureCommandLines = []string{
 	"doctor -json", "stats -json -flow", "stuck -json -flow",
 	"show -json -flow streaming", "show -json -flow rejects", "show -json -flow times-out", "show -json -flow delayed",
 	"stream -json streaming", "stream -json -follow streamed", "stream -json delayed", "stream -json missing",
-	"schedules -json", "schedules -json -queue mail", "schedules restart -json cleanup", "schedules restart -json -yes cleanup",
-	"schedules restart -json -yes missing", "schedules -json -limit 1", "schedules -ids",
+	"schedules -json", "schedules -json -queue mail", "schedules -json -limit 1", "schedules -ids",
+	// No listing may follow the restart, because the schedule's state then depends on the time that has passed.
+	"schedules restart -json cleanup", "schedules restart -json -yes cleanup", "schedules restart -json -yes missing",
 	"limits -json", "limits -json tenants", "limits -json missing", "limits -json -queue mail",
 	"limits set -json api -stop", "limits set -json -yes api -reset", "limits set -json -yes tenants -key acme -stop",
 	"limits set -json -yes tenants -concurrency unlimited -rate 5 -per 1m", "limits set -json -yes tenants -concurrency 0",

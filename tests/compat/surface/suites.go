@@ -21,4 +21,5 @@ var Suites = []Suite{
 	{"flow", "flow-command.txt", "flow-monitor.txt", commandWith(flowCommandLines), flowMonitor},
 	{"features", "features-command.txt", "features-monitor.txt", commandWith(FeatureCommandLines), featuresMonitor},
 	{"sagas", "sagas-command.txt", "sagas-monitor.txt", commandWith(SagaCommandLines), sagasMonitor},
+	{"recovery", "recovery-command.txt", "recovery-monitor.txt", recoveryCommand, recoveryMonitor},
 }
