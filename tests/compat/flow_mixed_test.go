@@ -16,7 +16,7 @@ import (
 func TestMixedVersionsFlow(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	for _, commit := range releasesToMix(t, []string{thirdRelease}, fourthRelease, latestRelease) {
+	for _, commit := range releasesToMix(t, []string{thirdRelease}, fourthRelease, fifthRelease, latestRelease) {
 		t.Run(commit, func(t *testing.T) {
 			t.Parallel()
 			program := b.program(t, commit, flowPeerPackage)

@@ -21,7 +21,14 @@ import (
 )
 
 // Commits of the releases that are run against the current code.
-const oldestRelease, secondRelease, thirdRelease, fourthRelease, latestRelease = "374b649", "e20efd9", "7e1e28b", "61f9772", "2417f21"
+const (
+	oldestRelease = "374b649"
+	secondRelease = "e20efd9"
+	thirdRelease  = "7e1e28b"
+	fourthRelease = "61f9772"
+	fifthRelease  = "2417f21"
+	latestRelease = "e01971f"
+)
 
 // releasesToMix returns the recent releases, and also the older ones if MONGOSTORE_TEST_RELEASES is "all". The older ones otherwise get
 // no subtests, because CI fails on a skipped test.
@@ -45,7 +52,7 @@ func TestMixedVersionsLatestRelease(t *testing.T) {
 func TestMixedVersionsEarlierRelease(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	for _, commit := range releasesToMix(t, []string{oldestRelease, secondRelease, thirdRelease}, fourthRelease) {
+	for _, commit := range releasesToMix(t, []string{oldestRelease, secondRelease, thirdRelease}, fourthRelease, fifthRelease) {
 		t.Run(commit, func(t *testing.T) {
 			t.Parallel()
 			testMixedVersions(t, b, commit)
