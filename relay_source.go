@@ -81,7 +81,7 @@ func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Dema
 }
 
 func (r relayLeaseSource) Extend(ctx context.Context, held []*Lease) (lost []*Lease, err error) {
-	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", runner.RenewalFor(r.cfg.LeaseFor))
+	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
 	if err != nil {
 		return nil, err
 	}

@@ -48,7 +48,7 @@ type Options struct {
 	// value of the engine that executed it last. See docs/flow-reference.md#periods.
 	KeepPeriods int
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
-	// about LeaseFor, by default 30 s.
+	// LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
 	// LimitLeaseFor is the duration of the lease that an engine holds while it assigns the slots of a limit. If that engine crashes, the limit
 	// admits nothing for about this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default

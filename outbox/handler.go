@@ -74,7 +74,7 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	if len(copies) == 0 {
 		return nil, runner.ErrNothingSent
 	}
-	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, runner.RenewalFor(sub.bus.cfg.LeaseFor))
+	lostCopies, err := sub.bus.store.extendLeases(ctx, copies, sub.bus.cfg.LeaseFor)
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	for c, d := range original {

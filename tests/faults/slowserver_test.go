@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/outbox"
 )
 
 func TestLimitLeaseForLetsALimitWorkWhileWritesAreSlow(t *testing.T) {
@@ -43,39 +43,56 @@ func TestLimitLeaseForLetsALimitWorkWhileWritesAreSlow(t *testing.T) {
 	mongotest.Receive(t, admitted)
 }
 
-// A renewal between a transaction's first read and its write of the execution causes a write conflict, so renewals must leave gaps.
+// A renewal between a transaction's first read and its write of the execution causes a write conflict. The handlers do not retry
+// their transactions, so each attempt begins just after a claim.
 func TestRenewalsLetAHandlerCommitASlowTransaction(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
-	cfg := mongostore.Config{Database: "slow", RelayKinds: mongostore.KindOutbox}
-	store, err := mongostore.New(client, cfg)
+	store, err := mongostore.New(client, mongostore.Config{Database: "slow", RelayKinds: mongostore.KindOutbox})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	transactions, err := outbox.New(client, outbox.Config{Database: "slow"})
-	require.NoError(t, err)
-	type order struct{ mongostore.Header }
-	changes := mongostore.Changes{Emits: []mongostore.Emit{{Event: json.RawMessage(`1`)}}}
-	_, err = store.Commit(t.Context(), &order{mongostore.Header{ID: "x"}}, changes)
-	require.NoError(t, err)
-	handle := func(ctx context.Context, _ mongostore.OutboxEntry) error {
-		return transactions.Transaction(ctx, func(ctx context.Context) error {
-			var o order
-			if err := store.Load(ctx, "x", &o); err != nil {
-				return err
-			}
-			time.Sleep(4 * time.Second)
-			_, err := store.Commit(ctx, &o, mongostore.Changes{})
-			return err
+	durations := map[string]time.Duration{"1s": time.Second, "3s": 3 * time.Second, "5s": 5 * time.Second, "7s": 7 * time.Second}
+	for id := range durations {
+		changes := mongostore.Changes{Emits: []mongostore.Emit{{Event: json.RawMessage(`1`)}}}
+		_, err = store.Commit(t.Context(), &slowOrder{mongostore.Header{ID: id}}, changes)
+		require.NoError(t, err)
+	}
+	handle := func(ctx context.Context, e mongostore.OutboxEntry) error {
+		return client.UseSession(ctx, func(ctx context.Context) error {
+			return commitSlowly(ctx, store, e.ExecutionID, durations[e.ExecutionID])
 		})
 	}
-	relay, err := store.NewRelay(mongostore.Handlers{Outbox: handle}, mongostore.RelayConfig{})
+	noBackoff := func(int) time.Duration { return 0 }
+	relay, err := store.NewRelay(mongostore.Handlers{Outbox: handle}, mongostore.RelayConfig{Backoff: noBackoff})
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), mongotest.Timeout)
-	defer cancel()
 
-	delivered, err := relay.Drain(ctx)
+	delivered, err := relay.Drain(t.Context())
 
 	require.NoError(t, err)
-	require.Equal(t, 1, delivered)
+	require.Equal(t, len(durations), delivered)
+	for id := range durations {
+		var o slowOrder
+		require.NoError(t, store.Load(t.Context(), id, &o))
+		require.EqualValues(t, 2, o.Version, id)
+	}
+}
+
+type slowOrder struct{ mongostore.Header }
+
+// commitSlowly loads an execution, works for the given time and commits, all in one transaction of ctx's session.
+func commitSlowly(ctx context.Context, store *mongostore.Store, id string, work time.Duration) error {
+	session := mongo.SessionFromContext(ctx)
+	if err := session.StartTransaction(); err != nil {
+		return err
+	}
+	var o slowOrder
+	if err := store.Load(ctx, id, &o); err != nil {
+		return err
+	}
+	time.Sleep(work)
+	if _, err := store.Commit(ctx, &o, mongostore.Changes{}); err != nil {
+		return err
+	}
+	return session.CommitTransaction(ctx)
 }

@@ -39,7 +39,7 @@ var sheddingTests = tests{
 		drain(t, newRelay(t, p.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) error {
 			if calls.add(e); len(calls.all()) == 1 {
 				p.proxy.OnRequest(mongotest.ShedNext(2, "update"))
-				wait.For(ctx, 16*time.Second) // without a renewal, the handler is cancelled after 15 s
+				wait.For(ctx, 21*time.Second) // without a renewal, the handler is cancelled after 20.5 s
 			}
 			return ctx.Err()
 		}))

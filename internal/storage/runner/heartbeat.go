@@ -17,34 +17,30 @@ import (
 // minRenewalTimeout is how long a renewal may take on a fast server before the runner checks whether it is blocked.
 const minRenewalTimeout = 250 * time.Millisecond
 
-// A job is cancelled when only half of LeaseFor is left of its lease. No renewal succeeds during a replica set's
-// election. For a job to survive an election that begins just before a renewal, its cancellation must then be at least
-// electionAllowance away. So the first renewal comes early, and each renewal makes the lease last a little longer than
-// LeaseFor.
-//
-// Renewing more often would also leave that much time. But renewals conflict with a transaction that writes the leased
-// document, and a transaction that always spans two renewals could never commit.
-
 // electionAllowance is the 12 s that MongoDB's manual allows for an election, and a second to find the new primary.
 const electionAllowance = 13 * time.Second
 
-// RenewalFor returns how long a lease lasts after a renewal. A leaseFor below the default is not lengthened for
-// elections, because the user has chosen it for a quick takeover after a crash.
-func RenewalFor(leaseFor time.Duration) time.Duration {
-	if leaseFor < DefaultLeaseFor {
-		return leaseFor
+// cancellationAfter returns when a job is cancelled if the write that was sent at the given time is the last to take or renew
+// its lease. The lease lasts longer, by a quarter of LeaseFor for clock skew and by some time for the handler to return.
+//
+// An election can begin just before a renewal, and the job must outlast it. A LeaseFor below the default is too short for that.
+func (st *activeRunner[T]) cancellationAfter(sent time.Time) time.Time {
+	validFor := st.cfg.LeaseFor / 2
+	if st.cfg.LeaseFor >= DefaultLeaseFor {
+		validFor = max(validFor, st.renewInterval()+electionAllowance)
 	}
-	return max(leaseFor, leaseFor-leaseFor/4+electionAllowance)
+	return sent.Add(validFor)
 }
 
-// firstRenewalAge returns how long after its claim a lease is first renewed. A job that ends within half of that time
-// is never renewed, even when takeLeasesToRenew includes leases early.
-func (st *activeRunner[T]) firstRenewalAge() time.Duration {
-	return st.renewInterval() - (RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor)
-}
-
+// renewInterval is the age at which a lease is renewed. A renewal conflicts with a transaction that has read the leased
+// document and writes it later. An earlier renewal would therefore fail such a transaction in every attempt of its handler.
 func (st *activeRunner[T]) renewInterval() time.Duration {
 	return max(st.cfg.LeaseFor/4, time.Millisecond)
+}
+
+// renewalPrecision is how late a renewal, or the retry of a failed one, may be sent.
+func (st *activeRunner[T]) renewalPrecision() time.Duration {
+	return min(st.renewInterval()/8, 250*time.Millisecond)
 }
 
 // renewLeasesLoop renews the held leases until ctx ends. Renewals overlap, because a locked document can block one until its timeout.
@@ -74,7 +70,8 @@ func (st *activeRunner[T]) renewLeasesLoop(ctx context.Context) {
 func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout time.Duration, next time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	timeout, next = st.renewInterval(), now.Add(st.firstRenewalAge()) // the earliest renewal of a lease that is claimed from now on
+	timeout = st.renewInterval()
+	next = now.Add(st.renewInterval()) // the earliest renewal of a lease that is claimed from now on
 	for l, h := range st.heldLeases {
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
@@ -102,15 +99,12 @@ func (st *activeRunner[T]) retryFailedRenewals(leases []T, began time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, l := range leases {
-		if h := st.heldLeases[l]; h != nil && h.cancelAt.Before(st.cancellationAfterRenewal(began)) {
-			h.hasRenewalFailed, h.renewAt = true, began.Add(st.firstRenewalAge()/8)
+		if h := st.heldLeases[l]; h != nil && h.cancelAt.Before(st.cancellationAfter(began)) {
+			h.hasRenewalFailed = true
+			h.renewAt = began.Add(st.renewalPrecision())
 			wait.TrySend(st.earlyRenewalSignal, struct{}{})
 		}
 	}
-}
-
-func (st *activeRunner[T]) cancellationAfterRenewal(sent time.Time) time.Time {
-	return sent.Add(RenewalFor(st.cfg.LeaseFor) - st.cfg.LeaseFor/2)
 }
 
 func (st *activeRunner[T]) renewLeases(ctx context.Context, leases []T, timeout time.Duration) {
@@ -183,7 +177,7 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 	if unlessNothingSent(err) != nil {
 		return err
 	}
-	cancelAt := st.cancellationAfterRenewal(sent)
+	cancelAt := st.cancellationAfter(sent)
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, l := range leases {

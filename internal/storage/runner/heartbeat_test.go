@@ -20,7 +20,7 @@ func TestStoppingDuringARenewalLogsNoWarning(t *testing.T) {
 		var log bytes.Buffer
 		cfg := runner.Config{LeaseFor: 40 * time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 		src.droppedRenewal = 1
-		src.add(1, fakeJob{duration: 7*time.Second + 50*ms})
+		src.add(1, fakeJob{duration: 10*time.Second + 50*ms})
 		require.NoError(t, src.newRunner(cfg).Drain(t.Context()))
 		require.EqualValues(t, 1, src.renewals.Load())
 		require.Empty(t, log.String())
@@ -68,6 +68,7 @@ func TestRenewalsCostOnlyLongJobs(t *testing.T) {
 		jobs, renewals     int
 	}{
 		{leaseFor: 30 * time.Second, duration: time.Second, jobs: 400, renewals: 0},
+		{leaseFor: 30 * time.Second, duration: 7400 * ms, jobs: 4, renewals: 0},
 		{leaseFor: 30 * time.Second, duration: 61 * time.Second, jobs: 4, renewals: 8},
 		{leaseFor: 4 * time.Second, duration: 10500 * ms, jobs: 4, renewals: 10},
 		{leaseFor: time.Minute, duration: 61 * time.Second, jobs: 4, renewals: 4},
@@ -80,22 +81,30 @@ func TestRenewalsCostOnlyLongJobs(t *testing.T) {
 	}
 }
 
-// The second half of the lease is the allowance for clock skew and for the handler to return.
-func TestAnOutageCancelsJobsHalfALeaseBeforeItsExpiry(t *testing.T) {
+// The rest of the lease is the allowance for clock skew, a quarter of LeaseFor, and the time for the handler to return.
+func TestAnOutageCancelsJobsBeforeTheirLeasesExpire(t *testing.T) {
 	t.Parallel()
-	simulate(t, ms, func(t *testing.T, src *fakeSource) {
-		src.election = func(context.Context) error {
-			if src.now() > 5*time.Second {
-				return errors.New("not primary")
-			}
-			return nil
+	for leaseFor, cancelledAfter := range map[time.Duration]time.Duration{
+		20 * time.Second: 10 * time.Second,
+		30 * time.Second: 20500 * ms,
+		40 * time.Second: 23 * time.Second,
+		2 * time.Minute:  time.Minute,
+	} {
+		for _, lastWrite := range []time.Duration{0, leaseFor / 4} { // the claim, or the first renewal
+			simulate(t, 0, func(t *testing.T, src *fakeSource) {
+				src.election = func(context.Context) error {
+					if src.now() > lastWrite+time.Second {
+						return errors.New("not primary")
+					}
+					return nil
+				}
+				job := src.add(1, fakeJob{duration: time.Hour})[0]
+				require.NoError(t, src.newRunner(runner.Config{LeaseFor: leaseFor}).Drain(t.Context()))
+				require.ErrorIs(t, job.cause, errLost)
+				require.Equal(t, cancelledAfter, job.ended-lastWrite, "LeaseFor %v", leaseFor)
+			})
 		}
-		job := src.add(1, fakeJob{duration: time.Hour})[0]
-		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
-		require.ErrorIs(t, job.cause, errLost)
-		expiry := 2*time.Second + runner.RenewalFor(30*time.Second)
-		require.Equal(t, 15*time.Second, expiry-job.ended)
-	})
+	}
 }
 
 func TestABlockedRenewalDoesNotDelayThatOfAnotherJob(t *testing.T) {

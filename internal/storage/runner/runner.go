@@ -26,7 +26,7 @@ type Source[T comparable] interface {
 	ClaimLeases(ctx context.Context, d Demand) (leases []T, more bool, err error)
 	// ClaimOne takes a lease on the work with the given ID, if that work is due.
 	ClaimOne(ctx context.Context, id string, d Demand) ([]T, error)
-	// Extend renews leases for the duration that RenewalFor gives, and returns those that are lost.
+	// Extend renews leases for Config.LeaseFor, and returns those that are lost.
 	Extend(ctx context.Context, held []T) (lost []T, err error)
 	// ProbeServer sends a write that no locked document can block, to find out whether the server itself is slow.
 	// Behind a router it returns nil at once, because one write cannot show that all shards are slow.

@@ -233,7 +233,7 @@ func TestWorkContinuesWhileLeaseIsExtended(t *testing.T) {
 		ended            time.Duration
 	}{
 		{nil, nil, 10 * time.Minute},
-		{errors.New("unavailable"), errLost, 15 * time.Second},
+		{errors.New("unavailable"), errLost, 20500 * ms},
 	} {
 		simulate(t, 0, func(t *testing.T, src *fakeSource) {
 			src.extendErr = c.extendErr
@@ -346,7 +346,7 @@ func TestRenewalAfterSlowClaimsSendsNoProbe(t *testing.T) {
 	simulate(t, 600*ms, func(t *testing.T, src *fakeSource) {
 		src.add(200, fakeJob{duration: 20 * time.Second})
 		require.NoError(t, src.newRunner(runner.Config{Workers: 200}).Drain(t.Context()))
-		require.EqualValues(t, 3, src.renewals.Load(), "after 2 s, and then every 7.5 s")
+		require.EqualValues(t, 2, src.renewals.Load(), "every 7.5 s")
 	})
 }
 
@@ -372,7 +372,7 @@ func TestSlowClaimIsRenewedImmediately(t *testing.T) {
 // By the time such a slow claim returns, another process may hold the lease.
 func TestLocallyExpiredLeaseIsNotStarted(t *testing.T) {
 	t.Parallel()
-	simulate(t, 20*time.Second, func(t *testing.T, src *fakeSource) {
+	simulate(t, 21*time.Second, func(t *testing.T, src *fakeSource) {
 		j := src.add(1, fakeJob{duration: ms})[0]
 		require.NoError(t, src.newRunner(runner.Config{}).Drain(t.Context()))
 		require.True(t, j.leased)

@@ -18,11 +18,9 @@ type heldLease[T any] struct {
 	newWorkNotifications int // number of Wake calls while the lease was held
 }
 
-// newHeldLease starts tracking a lease whose claim was sent at the given time. Unless the lease is renewed,
-// its job is cancelled after half of LeaseFor. The other half is a safety margin: one quarter for clock skew
-// between processes, and one quarter for the cancelled handler to return.
+// newHeldLease starts tracking a lease whose claim was sent at the given time.
 func (st *activeRunner[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
-	h := &heldLease[T]{sourceLease: lease, renewAt: claimSentAt.Add(st.firstRenewalAge()), cancelAt: claimSentAt.Add(st.cfg.LeaseFor / 2)}
+	h := &heldLease[T]{sourceLease: lease, renewAt: claimSentAt.Add(st.renewInterval()), cancelAt: st.cancellationAfter(claimSentAt)}
 	h.Item, h.leaseHandle = st.source.Describe(lease), h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
 	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
@@ -61,7 +59,7 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	}
 	took := time.Since(claimSentAt)
 	st.writeLatency.Store(int64(took))
-	if took > st.firstRenewalAge()/8 {
+	if took > st.renewalPrecision() {
 		wait.TrySend(st.earlyRenewalSignal, struct{}{})
 	}
 }
