@@ -54,44 +54,31 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	})
 }
 
-// readerByID returns the collection handle for reading executions by ID on a user's behalf. On a sharded cluster its
-// reads are linearizable, because shards commit their parts of a transaction at different times. Without that, a
-// handler could receive an event and then load an execution that lacks a write of the same transaction. In a session,
-// or with a write concern weaker than majority, readerByID returns the plain handle, which has no such guarantee.
-func (s *Store) readerByID(ctx context.Context) (*mongo.Collection, error) {
-	if s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil {
-		return s.executions.Collection, nil
-	}
-	routing, err := s.executions.Routing(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return routing.WholeTransactionReader(s.executions.Collection), nil
-}
-
-// findOneForCaller is like findOne, but reads through readerByID, because the result is returned to the user.
-func (s *Store) findOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	find := func(ctx context.Context) (bson.Raw, error) { return s.tryFindOneForCaller(ctx, filter, fields) }
-	return mongox.RetryCall(ctx, s.cfg.OpTimeout, find)
-}
-
-func (s *Store) tryFindOneForCaller(ctx context.Context, filter, fields any) (bson.Raw, error) {
+// findByIDs returns all results of a query that selects by ID.
+func (s *Store) findByIDs(ctx context.Context, from reader, q document.Query) ([]bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
-	reader, err := s.readerByID(ctx)
+	coll, err := from(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return findOneWithRetry(ctx, reader, filter, fields)
+	return rawbson.FindAll(ctx, coll, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 }
 
 // findOne reads the given fields of one document. It returns mongo.ErrNoDocuments if none matches.
-func (s *Store) findOne(ctx context.Context, filter, fields any) (bson.Raw, error) {
-	return mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (bson.Raw, error) {
-		ctx, cancel := s.withOpTimeout(ctx)
-		defer cancel()
-		return findOneWithRetry(ctx, s.executions.Collection, filter, fields)
-	})
+func (s *Store) findOne(ctx context.Context, from reader, filter, fields any) (bson.Raw, error) {
+	find := func(ctx context.Context) (bson.Raw, error) { return s.tryFindOne(ctx, from, filter, fields) }
+	return mongox.RetryCall(ctx, s.cfg.OpTimeout, find)
+}
+
+func (s *Store) tryFindOne(ctx context.Context, from reader, filter, fields any) (bson.Raw, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	coll, err := from(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return findOneWithRetry(ctx, coll, filter, fields)
 }
 
 // findOneWithRetry retries a failed read once outside a transaction, even if the client has retryable reads disabled.
@@ -105,8 +92,8 @@ func findOneWithRetry(ctx context.Context, coll *mongo.Collection, filter, field
 	return coll.FindOne(ctx, filter, opts).Raw()
 }
 
-func (s *Store) executionExists(ctx context.Context, filter bson.D) (bool, error) {
-	_, err := s.findOneForCaller(ctx, filter, document.OnlyID)
+func (s *Store) executionExists(ctx context.Context, from reader, filter bson.D) (bool, error) {
+	_, err := s.findOne(ctx, from, filter, document.OnlyID)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return false, nil
 	}

@@ -152,7 +152,7 @@ func (s *Store) prepareCommitAttempt(ctx context.Context, h *Header, contents *d
 			return nil, err
 		}
 	case a.Trace != nil && a.TraceIndex < 0 || a.Acks.Ambiguous:
-		doc, err := s.readCommitDiagnosticFields(ctx, a)
+		doc, err := s.readCommitDiagnosticFields(ctx, s.latestReader, a)
 		if err != nil {
 			return nil, err
 		}

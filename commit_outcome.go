@@ -193,8 +193,8 @@ func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, contex
 
 // readCommitDiagnosticFields reads the document fields that show whether a commit was applied, and if not,
 // why. It returns nil if the document does not exist.
-func (s *Store) readCommitDiagnosticFields(ctx context.Context, a *commitAttempt) (bson.Raw, error) {
-	doc, err := s.findOne(ctx, document.ByID(a.ID), a.DiagnosticFields())
+func (s *Store) readCommitDiagnosticFields(ctx context.Context, from reader, a *commitAttempt) (bson.Raw, error) {
+	doc, err := s.findOne(ctx, from, document.ByID(a.ID), a.DiagnosticFields())
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}
@@ -264,7 +264,8 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
-	doc, err := s.readCommitDiagnosticFields(ctx, a)
+	from := s.readerAfterWrite(writeErr == nil && h.commitsWithUnknownOutcome() == nil)
+	doc, err := s.readCommitDiagnosticFields(ctx, from, a)
 	switch {
 	// If the server rejects the read, a commit that may have been applied stays unknown. Denied access is the exception: a user
 	// who lacks a privilege should get that error, and the driver's first try has then normally been denied too.
@@ -399,7 +400,7 @@ func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writ
 	if !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...) {
 		return writeErr
 	}
-	doc, err := s.readCommitDiagnosticFields(withoutSession(ctx), a)
+	doc, err := s.readCommitDiagnosticFields(withoutSession(ctx), s.latestReader, a)
 	if err != nil || doc == nil {
 		return writeErr
 	}
@@ -416,7 +417,7 @@ func (s *Store) diagnoseDamagedField(ctx context.Context, a *commitAttempt, writ
 // diagnoseUnmatchedCommit returns the error for a commit that repeatedly matched no document although its
 // version was right. The cause is a damaged field, or other writers that keep changing the document.
 func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) error {
-	doc, err := s.readCommitDiagnosticFields(ctx, a)
+	doc, err := s.readCommitDiagnosticFields(ctx, s.latestReader, a)
 	if err == nil && doc != nil {
 		_, damage := document.CheckContainers(doc)
 		if damage = cmp.Or(damage, document.CheckGuardFields(doc, a.OldVersion)); damage != nil {

@@ -154,7 +154,7 @@ func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, 
 	dead, update := s.documentRules.Requeue(k.Key, now)
 	matched, resent, err := s.updateAndResendOnce(ctx, append(document.ByID(k.executionID), dead...), update)
 	if err == nil && resent && matched == 0 {
-		return s.executionExists(ctx, append(document.ByID(k.executionID), k.RequeuedCondition()))
+		return s.executionExists(ctx, s.latestReader, append(document.ByID(k.executionID), k.RequeuedCondition()))
 	}
 	return matched == 1, err
 }

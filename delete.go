@@ -114,7 +114,7 @@ func (s *Store) isDeleted(ctx context.Context, id string, version int64) bool {
 // filterExcludingRecreatedExecution returns a filter condition that matches the execution's current document, but not
 // one recreated later under the same ID. It returns a *ConflictError if the document is not at version.
 func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string, version int64) (condition bson.E, err error) {
-	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
+	doc, err := s.findOne(ctx, s.currentReader, document.ByID(id), document.VersionFields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return condition, &ConflictError{ExecutionID: id, Expected: version}
 	}
@@ -128,7 +128,7 @@ func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string
 }
 
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
-	doc, err := s.findOne(ctx, document.ByID(id), document.VersionFields)
+	doc, err := s.findOne(ctx, s.latestReader, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
 		return wrapDriverError("delete", id, err)
 	}

@@ -10,8 +10,6 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
-	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/codec"
@@ -192,7 +190,7 @@ func (flowSupport) WrapSetupError(coll *mongox.DurableCollection, err error) err
 // transfer the snapshot, and joins a session in ctx.
 func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, error) {
 	h := run.(Execution).ExecutionHeader()
-	doc, err := f.readExecutionFields(ctx, "check", h.ID, document.ChangeFields(h.Version))
+	doc, err := f.readExecutionFields(ctx, f.latestReader, "check", h.ID, document.ChangeFields(h.Version))
 	if errors.Is(err, ErrNotFound) {
 		return hook.RunState{HasChanged: true}, nil
 	}
@@ -203,11 +201,21 @@ func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, erro
 	return hook.RunState{HasChanged: !h.cachedDocumentState().Describes(doc), IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token}, nil
 }
 
+// LoadCurrent is like Load, but never returns stale data during a failover. It costs a majority write.
+func (f flowSupport) LoadCurrent(ctx context.Context, id string, run any) error {
+	doc, err := f.readExecutionFields(ctx, f.currentReader, "load", id, document.LoadFields(""))
+	if err != nil {
+		return err
+	}
+	exe := run.(Execution)
+	return f.decodeExecution(exe, exe.ExecutionHeader(), id, doc)
+}
+
 // DeleteIfUnchanged deletes a loaded run, unless the run has changed since. Delete compares only versions, so it would
 // also delete another run that was created under the same ID and has reached the same version.
 func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error) {
 	h := run.(Execution).ExecutionHeader()
-	doc, err := f.readExecutionFields(ctx, "delete", h.ID, document.ChangeFields(h.Version))
+	doc, err := f.readExecutionFields(ctx, f.durableReader, "delete", h.ID, document.ChangeFields(h.Version))
 	if err != nil || !h.cachedDocumentState().Describes(doc) {
 		return false, err
 	}
@@ -258,7 +266,7 @@ func (f flowSupport) CommitUnlessLeased(ctx context.Context, run any) error {
 // CheckPause reports whether a run is paused, and whether an engine may be executing it.
 func (f flowSupport) CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error) {
 	fields := bson.D{{Key: "paused_at", Value: 1}, {Key: "leased", Value: document.MayHaveHolderExpr(document.Seconds(f.cfg.Clock.Now()))}}
-	doc, err := f.readExecutionFields(ctx, "check", id, fields)
+	doc, err := f.readExecutionFields(ctx, f.durableReader, "check", id, fields)
 	_, isPaused = document.PausedSince(doc)
 	isLeased, _ = doc.Lookup("leased").BooleanOK()
 	return isPaused, isLeased, err
@@ -290,28 +298,15 @@ func (f flowSupport) Find(ctx context.Context, q document.Query) ([]bson.Raw, er
 // FindAsLoad returns the results of a query by ID, with the read concern of Load. During a failover, a former primary
 // may answer such a read with outdated documents, unless mustBeCurrent is set.
 func (f flowSupport) FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error) {
-	ctx, cancel := f.withOpTimeout(ctx)
-	defer cancel()
-	reader, err := f.readerByID(ctx)
-	if err != nil {
-		return nil, err
+	if mustBeCurrent {
+		return f.findByIDs(ctx, f.currentReader, q)
 	}
-	if mustBeCurrent && f.cfg.WriteConcern.W == "majority" && !f.isStandalone(ctx) {
-		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
-	}
-	return rawbson.FindAll(ctx, reader, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
+	return f.findByIDs(ctx, f.durableReader, q)
 }
 
-// LatestReader returns the executions collection, for reads that must not be older than an earlier Load or Commit. Its
-// read concern is local, because just after an election a majority read on the new primary can miss an acknowledged
-// commit. A local read is safe from former primaries, to which the driver never returns. Behind a router, the read
-// concern is that of Load.
+// LatestReader returns the executions collection, for reads that must not be older than an earlier Load or Commit.
 func (f flowSupport) LatestReader(ctx context.Context) (*mongo.Collection, error) {
-	reader, err := f.readerByID(ctx)
-	if reader == f.executions.Collection {
-		reader = reader.Clone(options.Collection().SetReadConcern(readconcern.Local()))
-	}
-	return reader, err
+	return f.latestReader(ctx)
 }
 
 // Nudge arms the timer "nudge" of execution id to fire at once, and wakes a relay. It does nothing unless the execution

@@ -48,7 +48,7 @@ type Inspection struct {
 //
 // Returns ErrNotFound if there is no document with this ID. Returns ErrInvalid if id is not valid.
 func (s *Store) Inspect(ctx context.Context, id string) (*Inspection, error) {
-	doc, err := s.readExecutionFields(withoutSession(ctx), "inspect", id, bson.D{})
+	doc, err := s.readExecutionFields(withoutSession(ctx), s.durableReader, "inspect", id, bson.D{})
 	if err != nil {
 		return nil, err
 	}

@@ -367,7 +367,7 @@ func (s *Store) extendLeaseBatch(ctx context.Context, leases []*Lease, until flo
 	if err != nil || res.MatchedCount == int64(len(leases)) {
 		return nil, err
 	}
-	docs, err := s.findExecutionDocs(ctx, document.Query{Filter: heldFilter(leases), Fields: document.TokenOnly})
+	docs, err := s.findByIDs(ctx, s.latestReader, document.Query{Filter: heldFilter(leases), Fields: document.TokenOnly})
 	if err != nil {
 		return nil, err
 	}

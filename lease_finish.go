@@ -53,7 +53,7 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	}
 	s.claims.completionsMatchByCommit.recordMiss()
 	replyLost := err != nil
-	docs, err := s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
+	docs, err := s.readLeaseAndEntryKeys(ctx, s.readerAfterWrite(!replyLost), executionIDs(leases)...)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, fini
 	case err != nil:
 		return false, docs, nil
 	}
-	current, err = s.readLeaseAndEntryKeys(ctx, executionIDs(leases)...)
+	current, err = s.readLeaseAndEntryKeys(ctx, s.latestReader, executionIDs(leases)...)
 	return false, current, err
 }
 
@@ -130,7 +130,7 @@ func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate le
 		return matched == 1, err
 	}
 	// Nothing matched. Either the lease was lost, or a delayed batch has already applied this update.
-	docs, err := s.readLeaseAndEntryKeys(ctx, l.ExecutionID)
+	docs, err := s.readLeaseAndEntryKeys(ctx, s.latestReader, l.ExecutionID)
 	if err != nil || !finishUpdate.wasApplied(docs[l.ExecutionID], false) {
 		return false, err
 	}
@@ -148,10 +148,10 @@ func (s *Store) confirmOwnFinish(l *Lease, finishUpdate leaseFinishUpdate) (done
 	return true, nil
 }
 
-func (s *Store) readLeaseAndEntryKeys(ctx context.Context, ids ...string) (map[string]bson.Raw, error) {
+func (s *Store) readLeaseAndEntryKeys(ctx context.Context, from reader, ids ...string) (map[string]bson.Raw, error) {
 	byID := make(map[string]bson.Raw, len(ids))
 	for _, batch := range mongox.SplitBatches(ids, estimateIDBytes) {
-		docs, err := s.findExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.PendingFields})
+		docs, err := s.findByIDs(ctx, from, document.Query{Filter: document.AnyID(batch), Fields: document.PendingFields})
 		if err != nil {
 			return nil, err
 		}

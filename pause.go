@@ -99,7 +99,7 @@ func (s *Store) changeSchedule(ctx context.Context, op, id string, build func(no
 	matched, resent, err := s.updateAndResendOnce(ctx, append(document.Committed(id), conditions...), update)
 	if err == nil && matched == 0 {
 		var exists bool
-		if exists, err = s.executionExists(ctx, document.Committed(id)); err == nil && !exists {
+		if exists, err = s.executionExists(ctx, s.latestReader, document.Committed(id)); err == nil && !exists {
 			return false, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 		}
 	}

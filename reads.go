@@ -92,7 +92,7 @@ func (s *Store) IsProcessed(ctx context.Context, id, eventID string) (bool, erro
 	if err := cmp.Or(validateRequiredText("id", id), validateRequiredText("eventID", eventID)); err != nil {
 		return false, err
 	}
-	found, err := s.executionExists(ctx, document.HandledFilter(id, eventID))
+	found, err := s.executionExists(ctx, s.durableReader, document.HandledFilter(id, eventID))
 	return found, wrapDriverError("read processed events of", id, err)
 }
 
@@ -107,11 +107,11 @@ func (s *Store) readExecution(ctx context.Context, request loadRequest) (bson.Ra
 	return doc, wrapDriverError("load", request.id, err)
 }
 
-func (s *Store) readExecutionFields(ctx context.Context, op, id string, fields any) (bson.Raw, error) {
+func (s *Store) readExecutionFields(ctx context.Context, from reader, op, id string, fields any) (bson.Raw, error) {
 	if err := validateRequiredText("id", id); err != nil {
 		return nil, err
 	}
-	doc, err := s.findOneForCaller(ctx, document.ByID(id), fields)
+	doc, err := s.findOne(ctx, from, document.ByID(id), fields)
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, &opError{op: op, executionID: id, sentinel: ErrNotFound}
 	}
@@ -177,7 +177,7 @@ func (s *Store) readForLoad(ctx context.Context, request loadRequest) (bson.Raw,
 type loadSender struct{ store *Store }
 
 func (l loadSender) SendOne(ctx context.Context, request loadRequest) (bson.Raw, error) {
-	doc, err := l.store.tryFindOneForCaller(ctx, document.ByID(request.id), document.LoadFields(request.eventID))
+	doc, err := l.store.tryFindOne(ctx, l.store.durableReader, document.ByID(request.id), document.LoadFields(request.eventID))
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil
 	}
@@ -220,12 +220,12 @@ func (l loadSender) findAll(ctx context.Context, requests []loadRequest) (docByI
 		}
 		eventIDsByExecution[request.id] = eventIDs
 	}
-	reader, err := l.store.readerByID(ctx)
+	coll, err := l.store.durableReader(ctx)
 	if err != nil {
 		return nil, false, err
 	}
 	q := document.LoadQuery(eventIDsByExecution)
-	cursor, err := reader.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
+	cursor, err := coll.Find(ctx, q.Filter, options.Find().SetProjection(q.Fields).SetHint(q.Hint).SetBatchSize(rawbson.MaxBatchSize))
 	if err != nil {
 		return nil, false, err
 	}

@@ -200,11 +200,15 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 func (r *Relay) readNewEntriesUnderLease(ctx context.Context, sc *leaseScope, handled []document.Key) *Lease {
 	now := r.store.now()
 	intact := r.store.documentRules.IntactLeaseQuery(sc.lease.ExecutionID, sc.lease.Token)
-	docs, err := r.store.readDurableLeasedDocuments(ctx, intact, sc.leaseWithLatestDurableVersion())
+	known := sc.leaseWithLatestDurableVersion()
+	docs, err := r.store.readDurableLeasedDocuments(ctx, intact, known)
 	if err != nil || len(docs) != 1 || document.HasAnyPending(docs[0], handled) {
 		return nil
 	}
 	next, malformed := r.store.decodeLease(sc.lease.ExecutionID, docs[0], now)
+	if next.executionVersion < known.executionVersion {
+		return nil // a new primary has answered with stale data, which can hold entries that were delivered under this lease
+	}
 	if len(malformed) > 0 || next.numEntries() == 0 || document.HasAckedTimerPath(docs[0], storedKeysOfEntries(next.entries())) {
 		return nil // these entries need a new lease: one lease cannot ack the same timer twice, even if it was set again
 	}

@@ -37,7 +37,7 @@ func (s *Store) Repair(ctx context.Context, id string) (fields []string, err err
 		if err != nil {
 			return fields, err
 		}
-		doc, err := s.readExecutionFields(ctx, "repair", id, s.documentRules.RepairFields(now))
+		doc, err := s.readExecutionFields(ctx, s.durableReader, "repair", id, s.documentRules.RepairFields(now))
 		if err != nil {
 			return fields, err
 		}

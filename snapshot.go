@@ -170,7 +170,7 @@ func (h *Header) cachedSnapshot() *snapshotText {
 // and so writes the same snapshot. A document that is missing, damaged or at another version is not cached;
 // the commit fails later with the proper error.
 func (s *Store) loadDocumentCache(ctx context.Context, h *Header) error {
-	doc, err := s.readExecutionFields(ctx, "commit", h.ID, document.LoadFields(""))
+	doc, err := s.readExecutionFields(ctx, s.durableReader, "commit", h.ID, document.LoadFields(""))
 	if errors.Is(err, ErrNotFound) {
 		return nil
 	}

@@ -77,10 +77,11 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 // mayHaveAppendedStep reports whether the trace contains the step although appending it returned an error.
 // That happens if the driver resends an applied write after a lost reply, and the resend fails.
 func (s *Store) mayHaveAppendedStep(ctx context.Context, id string, step bson.Raw) bool {
-	var steps []bson.Raw
-	if err := s.ReadTrace(ctx, id, &steps); err != nil {
+	doc, err := s.findOne(withoutSession(ctx), s.currentReader, document.ByID(id), document.TraceOnly)
+	if err != nil {
 		return false
 	}
+	steps := document.Read(id, doc).Documents("trace")
 	return slices.ContainsFunc(steps, func(have bson.Raw) bool {
 		return bytes.Equal(rawbson.AppendFieldsExcept(nil, have, "index"), rawbson.AppendFieldsExcept(nil, step, "index"))
 	})
@@ -112,7 +113,7 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	if target.Kind() != reflect.Pointer || target.IsNil() || target.Elem().Kind() != reflect.Slice {
 		return invalidFieldError("steps", fmt.Sprintf("must be a pointer to a slice, got %T", steps))
 	}
-	doc, err := s.readExecutionFields(withoutSession(ctx), "read trace of", id, document.TraceOnly)
+	doc, err := s.readExecutionFields(withoutSession(ctx), s.durableReader, "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {
 		doc, err = rawbson.Empty, nil
 	}

@@ -76,13 +76,18 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 func (v *runView) reloadLocked(ctx context.Context) error {
 	a := v.activation
 	r := new(run)
-	switch err := a.retryTransient(ctx, func() error { return a.runs.Load(ctx, a.initial.ID, r) }); {
+	err := a.retryTransient(ctx, func() error { return a.runs.Load(ctx, a.initial.ID, r) })
+	// A new primary may not show the run yet. ErrRunEnded would then ack the wake event, and leave an unfinished run stuck.
+	if errors.Is(err, mongostore.ErrNotFound) || err == nil && (r.Version < v.run.Version || r.Generation != a.initial.Generation) {
+		err = a.retryTransient(ctx, func() error { return a.leases.LoadCurrent(ctx, a.initial.ID, r) })
+	}
+	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	case err != nil:
 		return err
-	case r.Version < v.run.Version: // perhaps a stale read; ErrRunEnded would ack the wake event, and leave an unfinished run stuck
+	case r.Version < v.run.Version: // with a write concern below majority, the read may still be stale
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver"
 	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/session" //nolint:staticcheck // only this package distinguishes an aborted transaction from a committed one
@@ -30,15 +29,10 @@ import (
 // rereadDeliveries reads deliveries to learn the effect of a write that returned writeErr.
 func (s *Store) rereadDeliveries(ctx context.Context, refs []deliveryRef, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
+	// A failed write may have been applied on one member only, so a local read could show what a failover undoes. A new primary's
+	// majority read could miss the lease, and the delivery would be repeated after it has expired.
 	if writeErr != nil {
-		// A failed write may still have been applied, but not yet replicated. Read with majority read concern, to see only data
-		// that survives a failover. That read could miss the write, so first send a no-op majority write, which returns once all
-		// earlier writes on the same shards have replicated.
-		from = s.deliveriesWithMajorityRead
-		filters := mapSlice(refs, func(ref deliveryRef) bson.D { return s.filterByID(ref.id, ref, nil) })
-		if _, err := s.updateDeliveries(ctx, s.routing().Barrier(filters)...); err != nil {
-			return nil, err
-		}
+		from = s.topology.Load().deliveriesWithCurrentRead
 	}
 	docs, err := s.findByRefs(ctx, from, refs, nil)
 	byID := make(map[string]storedDelivery, len(docs))

@@ -16,15 +16,23 @@ import (
 )
 
 // An isolated primary applies writes that are later rolled back. Here the updates are applied but fail their
-// write concern, so the calls must not report success.
+// write concern, and linearizable reads fail too, so the calls must not report success.
 func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server")
-	client := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Client()
+	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
+	proxy := mongotest.NewProxy(t, server.Node(0).Addr())
+	client := server.Client(mongotest.Through(proxy))
 	store, err := outbox.New(client, outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	const writeConcernFailed = 64
+	const writeConcernFailed, linearizableReadFailed = 64, 187
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if level, _ := m.Request.Lookup("readConcern", "level").StringValueOK(); level == "linearizable" {
+			return mongotest.Reject(linearizableReadFailed)
+		}
+		return mongotest.Pass
+	})
 	outOfReach := mongotest.FailPoint{Commands: []string{"update"}, WriteConcernError: bson.D{{Key: "code", Value: writeConcernFailed}, {Key: "errmsg", Value: "waiting for replication timed out"}}}
 
 	for name, end := range leaseOps {
@@ -48,6 +56,25 @@ func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 		}
 		back()
 		require.NoError(t, end(t.Context(), store, ds[0]), "%s again", name)
+	}
+}
+
+// The primary changes after each update, and the new one answers majority reads from before the claim.
+func TestStaleReadDoesNotDecideAboutAFailedWrite(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "is a variant of a test of the store")
+	for name, op := range leaseOps {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := newBundle(t)
+			stale := mongotest.NewStaleReads(t, b.client)
+			b.append(t, msg("e", "k"))
+			d := b.claimOne(t)
+			s, proxy := b.proxiedStoreNoRetries(t)
+			stale.FailOverAfter(proxy, "update", mongotest.Pass, mongotest.Cut)
+
+			require.NoError(t, op(t.Context(), s, d))
+		})
 	}
 }
 

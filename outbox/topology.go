@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
@@ -48,6 +49,8 @@ type topologyQueries interface {
 type chosenTopology struct {
 	routing sharding.Routing
 	queries topologyQueries
+
+	deliveriesWithCurrentRead *mongo.Collection // linearizable, except on a standalone server, which has no failovers
 }
 
 // chooseTopology selects the routing and the queries for the kind of server. Only its first call has an effect. The kind
@@ -55,15 +58,21 @@ type chosenTopology struct {
 // restart.
 func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen := &chosenTopology{routing: sharding.For(server.Router)}
+	chosen.deliveriesWithCurrentRead = s.deliveriesWith(readconcern.Linearizable())
 	switch {
 	case server.Router:
 		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(true)}
 	case server.Standalone:
 		chosen.queries = directQueries{s, s.deliveries}
+		chosen.deliveriesWithCurrentRead = s.deliveries
 	default:
-		chosen.queries = directQueries{s, s.deliveries.Clone(options.Collection().SetReadConcern(readconcern.Snapshot()))}
+		chosen.queries = directQueries{s, s.deliveriesWith(readconcern.Snapshot())}
 	}
 	s.topology.CompareAndSwap(nil, chosen)
+}
+
+func (s *Store) deliveriesWith(level *readconcern.ReadConcern) *mongo.Collection {
+	return s.deliveries.Clone(options.Collection().SetReadConcern(level))
 }
 
 // requireTopology asks the server whether it is a router, unless that is already known. It must succeed before the caller

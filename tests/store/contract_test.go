@@ -114,6 +114,7 @@ var topics = map[string]func(*testing.T, *harness){
 	"OutcomeReplicated":    exerciseOutcomeReplicated,
 	"OutcomeDriverRetries": exerciseOutcomeDriverRetries,
 	"OutcomeLossyNetwork":  exerciseOutcomeLossyNetwork,
+	"StaleReads":           exerciseStaleReads,
 
 	"History": exerciseHistory,
 }
@@ -131,7 +132,7 @@ var standaloneOnly = []string{
 }
 
 // replicaSetOnly lists the topics that need transactions, replication or retryable writes.
-var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries"}
+var replicaSetOnly = []string{"Transactions", "OutcomeReplicated", "OutcomeDriverRetries", "StaleReads"}
 
 // TestContract runs each topic once: on a standalone if it can, or on a replica set if the environment asks for one.
 // It repeats some topics through a client with every encoding option set and retryable writes off. If the environment

@@ -84,7 +84,7 @@ func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]*runformat.State, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField, orphansField)
-	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, false)
+	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, true) // a run that a stale read misses would lose its checkpoints
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
 	}

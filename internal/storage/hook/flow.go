@@ -40,6 +40,7 @@ type PurgeHook interface {
 // mongostore.Execution. The methods are documented on their implementations, in flow_support.go of package mongostore.
 type RunLeases interface {
 	LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool)
+	LoadCurrent(ctx context.Context, id string, run any) error
 	CheckRun(ctx context.Context, run any) (RunState, error)
 	DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error)
 	WasBuried(event any) bool

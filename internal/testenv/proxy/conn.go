@@ -77,6 +77,8 @@ func (c *proxyConn) forwardRequests() {
 			c.forgetRequest(f.requestID)
 			_, _ = c.client.Write(f.answer(*action.reply)) // if the write fails, the next read fails too
 			continue
+		case actionReplace:
+			f.raw = newMessage(f.requestID, 0, *action.request)
 		case actionStrand:
 			_ = c.client.Close()
 		}

@@ -31,6 +31,7 @@ type Action struct {
 	delay   time.Duration
 	release <-chan struct{}
 	reply   *bson.D
+	request *bson.D
 }
 
 type actionKind int
@@ -44,6 +45,7 @@ const (
 	actionStrand
 	actionTwice
 	actionReject
+	actionReplace
 )
 
 // Pass forwards the message. It is the zero Action.
@@ -79,6 +81,9 @@ func Reject(code int, labels ...string) Action {
 		{Key: "errorLabels", Value: append([]string{}, labels...)},
 	}}
 }
+
+// Replace forwards another command in place of a request. [Counts] includes it in Passed.
+func Replace(request bson.D) Action { return Action{kind: actionReplace, request: &request} }
 
 // Always applies action to every message of the named commands, or of all commands if none is named.
 func Always(action Action, commands ...string) Hook {
@@ -121,7 +126,7 @@ type Counts struct {
 
 func (c *Counts) add(kind actionKind) {
 	switch kind {
-	case actionPass:
+	case actionPass, actionReplace:
 		c.Passed++
 	case actionCut:
 		c.Cut++

@@ -131,11 +131,15 @@ func commandName(body bson.Raw) string {
 }
 
 // answer returns an OP_MSG that replies to f.
-func (f frame) answer(reply bson.D) []byte {
-	body, _ := bson.Marshal(reply)
+func (f frame) answer(reply bson.D) []byte { return newMessage(0, f.requestID, reply) }
+
+// newMessage returns an OP_MSG with one section.
+func newMessage(requestID, responseTo int32, doc bson.D) []byte {
+	body, _ := bson.Marshal(doc)
 	raw := append(make([]byte, headerSize+5), body...) // the flags and the kind of the section stay zero
 	binary.LittleEndian.PutUint32(raw, uint32(len(raw)))
-	binary.LittleEndian.PutUint32(raw[8:], uint32(f.requestID))
+	binary.LittleEndian.PutUint32(raw[4:], uint32(requestID))
+	binary.LittleEndian.PutUint32(raw[8:], uint32(responseTo))
 	binary.LittleEndian.PutUint32(raw[12:], opMsg)
 	return raw
 }

@@ -1,0 +1,68 @@
+package mongostore
+
+import (
+	"context"
+
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+)
+
+// A new primary answers a majority read from the last commit point that it heard of, so the read can miss acknowledged
+// writes. If such a read decided what a write has done, a relay could take its lease for lost, and never repeat a failed
+// completion. The handler would then be called again.
+
+// reader returns a handle of the executions collection with a certain read concern. In a session, or with a write concern
+// weaker than majority, every reader returns the plain handle.
+type reader func(context.Context) (*mongo.Collection, error)
+
+func (s *Store) hasFixedReadConcern(ctx context.Context) bool {
+	return s.cfg.WriteConcern.W != "majority" || mongo.SessionFromContext(ctx) != nil
+}
+
+// durableReader is the reader of Load. It returns no data that a failover can undo, but may be stale during a failover.
+//
+// On a sharded cluster its reads are linearizable, because shards commit their parts of a transaction at different times.
+// Without that, a handler could receive an event and then load an execution that lacks a write of the same transaction.
+func (s *Store) durableReader(ctx context.Context) (*mongo.Collection, error) {
+	if s.hasFixedReadConcern(ctx) {
+		return s.executions.Collection, nil
+	}
+	routing, err := s.executions.Routing(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return routing.WholeTransactionReader(s.executions.Collection), nil
+}
+
+// latestReader returns no data older than this client's acknowledged writes and reads, but may return writes that are not
+// yet durable. Its reads are local, which is safe because the driver never returns to a former primary. A router may do
+// so, and there the reads are linearizable.
+func (s *Store) latestReader(ctx context.Context) (*mongo.Collection, error) {
+	coll, err := s.durableReader(ctx)
+	if err != nil || s.hasFixedReadConcern(ctx) || s.isSharded() {
+		return coll, err
+	}
+	return coll.Clone(options.Collection().SetReadConcern(readconcern.Local())), nil
+}
+
+// currentReader returns data that is neither stale nor undone by a later failover. Each read costs a majority write.
+func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
+	if s.hasFixedReadConcern(ctx) {
+		return s.executions.Collection, nil
+	}
+	isStandalone, err := s.executions.MayReadUnjournaled(ctx)
+	if err != nil || isStandalone { // a standalone has no failovers, and rejects linearizable reads
+		return s.executions.Collection, err
+	}
+	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
+}
+
+// readerAfterWrite returns the reader that shows what a write has done. The effect of an acknowledged write is durable, but a
+// write that has returned an error may have been applied on one member only.
+func (s *Store) readerAfterWrite(isAcknowledged bool) reader {
+	if isAcknowledged {
+		return s.latestReader
+	}
+	return s.currentReader
+}
