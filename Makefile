@@ -79,7 +79,7 @@ COVERED     = .,./outbox,./flow,./internal/runs/runlog
 # The part of test/sharded that .ci/run full runs: contract topics and other tests whose commands differ most behind a router.
 SHARDED_CONTRACT = Commit|Conflict|Leases|Claims|Relay|Transactions|Outcome|OutcomeReplicated|StaleReads|Targeting
 SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*|TestLimitOrdersRuns.*|TestLimitHolds.*
-SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestTakeover|TestTransactionalHandlers
+SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestOrderBehindARouter|TestTakeover|TestTransactionalHandlers
 
 # The tests of test/driver: those that depend most on the driver's errors, sessions, timeouts and unexported fields.
 DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome|OutcomeReplicated

@@ -182,7 +182,7 @@ func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMess
 }
 
 func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues []string) (map[string]bool, error) {
-	docs, err := s.findActiveDeliveries(ctx, keyQueues, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
+	docs, err := s.findActiveDeliveries(ctx, s.deliveries, keyQueues, options.Find().SetProjection(kv("_id", 0, "active_lane", 1)))
 	return setOf(stringFieldValues(docs, "active_lane")), err
 }
 

@@ -397,11 +397,7 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 		}
 		restores = append(restores, c.updateOne(h.ref, leasedWithToken(h.leaseToken), append(change, kv("$set", restore)...)))
 		// Mark the delivery as waiting, so that claims ignore it until the earlier one finishes.
-		//
-		// A requeued delivery stays pending, and filterClaimableDeliveries skips it. Behind a router, a claim reads a queue's
-		// waiting and pending deliveries in separate queries. It could miss the requeued delivery while its status changes, and
-		// run a later one first.
-		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending && h.requeueCount <= 0 {
+		if h.blockedBy == blockedByPredecessor && h.stateBeforeClaim.status == statusPending {
 			waits = append(waits, c.pendingToWaitingUpdate(h.ref, now))
 			keyQueues = append(keyQueues, h.keyQueueName)
 		}

@@ -61,3 +61,6 @@ func (b *Bus) SuspendRenewal(ctx context.Context, d *Delivery) error {
 func (s *Store) EndLockPause(handler string) {
 	s.claimScans.stateForHandlers([]string{handler}).lockedDeliveries.skipUntil = time.Time{}
 }
+
+// SkipRepairs keeps claims from checking for stalled queues, so that a test sees only the commands of the claim itself.
+func (s *Store) SkipRepairs() { s.wallClock = func() time.Time { return time.Time{} } }

@@ -346,7 +346,7 @@ func (s *Store) deadLetterMalformed(ctx context.Context, d storedDelivery) error
 	_, err := s.updateDeliveries(ctx, mongo.NewUpdateOneModel().
 		SetFilter(s.filterByID(d.rawID, d.ref, kv("due_at", kv("$lte", s.now())))).SetHint(s.routing().IDHint()).
 		SetUpdate(kv(
-			"$set", kv("status", statusDead, "finished_at", s.now(), "last_error", "damaged: "+d.malformedReason),
+			"$set", kv("status", statusDead, "finished_at", s.now(), "last_error", "damaged: "+d.malformedReason, outOfTurnField, true),
 			"$unset", kv("due_at", "", "active_lane", "", "waiting_lane", "", "suspect_since", "", "stuck_at", ""),
 		)))
 	if err != nil {

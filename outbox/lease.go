@@ -92,7 +92,7 @@ func (s *Store) validateDeliveryAndStripSession(ctx context.Context, d *Delivery
 }
 
 // leaseByID leases a delivery that no worker holds: either it is pending, even if not yet due, or its lease
-// has expired. It uses the default lease duration and does not count an attempt.
+// has expired. It uses the default lease duration and does not count an attempt. It does not check the key's order.
 func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	if err := validateDeliveryID("Delivery.ID", id); err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func (s *Store) leaseByID(ctx context.Context, id string) (*Delivery, error) {
 	now := s.now()
 	token := newLeaseToken(now)
 	unleased := kv("$or", bson.A{kv("status", statusPending), kv("status", statusProcessing, "due_at", kv("$lte", now))})
-	lease := kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration)))
+	lease := kv("$set", kv("status", statusProcessing, "token", token, "due_at", now.Add(defaultLeaseDuration), outOfTurnField, true))
 	for _, ref := range refs {
 		if matched, err := s.updateDeliveries(ctx, s.updateOne(ref, unleased, lease)); err != nil || matched > 0 {
 			return &Delivery{ID: id, Token: token, ref: ref}, err

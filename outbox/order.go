@@ -30,6 +30,11 @@ import (
 //     unfinished or another one has an unexpired lease. A delivery that becomes pending too early is
 //     therefore harmless.
 //   - A delivery that is wrongly left waiting stalls its queue until the periodic repair (repair.go).
+//
+// tests/ordermodel has a model of these rules, and of those for a router. Change it together with them.
+
+// outOfTurnField is true in a delivery that was dead-lettered without a claim, so that earlier ones may have been unfinished.
+const outOfTurnField = "out_of_turn"
 
 // keyQueueName returns the name of the queue of deliveries for a handler and key, or "" if key is empty.
 func keyQueueName(handler, key string) string {
@@ -46,8 +51,9 @@ type keyQueueSnapshot struct {
 	firstWaitingSequence int64
 	firstWaitingDueAt    time.Time
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
-	previousIsUnfinished bool             // the leased delivery's predecessor is unfinished; set only behind a router
 	unavailable          bool             // the queue could not be read, so the other fields are empty
+
+	hasUnfinishedPredecessor bool // a further read has found one for the leased delivery; set only behind a router
 }
 
 type deliveryBlockReason int
@@ -70,7 +76,7 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 			reason = blockedByLeaseOfLaterDelivery
 		}
 	}
-	if v.previousIsUnfinished || v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
+	if v.hasUnfinishedPredecessor || v.firstWaitingID != "" && v.firstWaitingSequence < d.sequence {
 		return blockedByPredecessor
 	}
 	return reason
@@ -131,9 +137,11 @@ func (v *keyQueueSnapshot) setFirstWaiting(id, sequence, availableAt bson.RawVal
 }
 
 // findActiveDeliveries returns the pending and processing deliveries of the named queues.
-func (s *Store) findActiveDeliveries(ctx context.Context, keyQueues []string, opts ...options.Lister[options.FindOptions]) (all []bson.Raw, err error) {
+func (s *Store) findActiveDeliveries(
+	ctx context.Context, from *mongo.Collection, keyQueues []string, opts ...options.Lister[options.FindOptions],
+) (all []bson.Raw, err error) {
 	for _, chunk := range splitIntoCommandBatches(keyQueues) {
-		docs, err := s.find(ctx, s.deliveries, s.filterByKeyQueues("active_lane", chunk), opts...)
+		docs, err := s.find(ctx, from, s.filterByKeyQueues("active_lane", chunk), opts...)
 		if err != nil {
 			return nil, err
 		}
@@ -182,8 +190,13 @@ func (s *Store) waitingToPendingUpdates(refs []deliveryRef) []mongo.WriteModel {
 // pendingToWaitingUpdate returns the update that makes a delivery wait again for an earlier one with the same
 // key. If the earlier one finishes just before this update, nothing would end the wait. The update therefore
 // sets suspect_since, a flag that makes the Store recheck the delivery every second.
+//
+// A requeued delivery stays pending, and filterClaimableDeliveries skips it. Behind a router, a claim reads a queue's
+// waiting deliveries before its active ones, so it would miss one that returned to waiting, and run a later one first. The
+// filter checks that, because the delivery can be requeued while this update is in flight.
 func (s *Store) pendingToWaitingUpdate(ref deliveryRef, now time.Time) mongo.WriteModel {
-	return s.updateOne(ref, kv("status", statusPending, "active_lane", kv("$exists", true)), bson.A{
+	neverRequeued := kv("$not", kv("$gt", 0))
+	return s.updateOne(ref, kv("status", statusPending, "active_lane", kv("$exists", true), "requeues", neverRequeued), bson.A{
 		kv("$set", kv("status", statusWaitingForPredecessor, "waiting_lane", "$active_lane", "suspect_since", now)),
 		kv("$unset", bson.A{"due_at", "active_lane"}),
 	})

@@ -377,15 +377,15 @@ func runRequeuer(p *process) {
 	for p.ctx.Err() == nil {
 		page, err := p.store.List(p.ctx, outbox.ListOptions{Status: "dead", Limit: 50})
 		if err == nil && len(page.Items) > 0 {
-			p.requeueOne(page.Items[p.rnd.IntN(len(page.Items))].ID)
+			p.requeueOne(page.Items[p.rnd.IntN(len(page.Items))])
 		}
 		p.pause(20*time.Millisecond, 150*time.Millisecond)
 	}
 }
 
-func (p *process) requeueOne(id string) {
-	requeued := p.h.beginRequeue(id)
-	n, err := p.store.Requeue(p.ctx, id)
+func (p *process) requeueOne(d outbox.Delivery) {
+	requeued := p.h.beginRequeue(d.ID, heldClaim{id: d.ID, handler: d.Handler, key: d.Message.Key}.keyQueue())
+	n, err := p.store.Requeue(p.ctx, d.ID)
 	switch {
 	case n == 1:
 		requeued(acknowledged)
@@ -397,6 +397,24 @@ func (p *process) requeueOne(id string) {
 		p.countError("requeue", err)
 	}
 }
+
+// runBurier dead-letters pending deliveries without claiming them. It never crashes, because its lease would last 30 s.
+func runBurier(p *process) {
+	for n := 0; p.ctx.Err() == nil; n++ {
+		page, err := p.store.List(p.ctx, outbox.ListOptions{Status: "pending", Limit: 50})
+		if err == nil && len(page.Items) > 0 {
+			id := page.Items[p.rnd.IntN(len(page.Items))].ID
+			bury := func() error { return p.store.Bury(context.WithoutCancel(p.ctx), &outbox.Delivery{ID: id}, nil) }
+			if p.recordFinish("bury", &heldClaim{id: id, token: fmt.Sprint(noTokenPrefix, n)}, bury) == nil {
+				p.burials.Add(1)
+			}
+		}
+		p.pause(50*time.Millisecond, 300*time.Millisecond)
+	}
+}
+
+// noTokenPrefix begins the token under which the history records a Bury that had none.
+const noTokenPrefix = "none-"
 
 // runPurger purges old finished deliveries until the process crashes.
 func runPurger(p *process) {

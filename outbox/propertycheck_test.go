@@ -76,6 +76,7 @@ func checkHistory(r historySnapshot, c *commitLog) []string {
 		f.checkOutcomes(id, all)
 	}
 	f.checkPublications()
+	f.checkPublicationOrder()
 	return f.violations
 }
 
@@ -98,6 +99,8 @@ func (f *checker) checkOrder(keyQueue string, ids []string) {
 	for _, id := range ids {
 		at, claimed := f.firstClaim[id]
 		switch {
+		case slices.ContainsFunc(f.byID[id], func(e finishCall) bool { return strings.HasPrefix(e.token, noTokenPrefix) }):
+			// checkOvertaking covers a delivery that may have been buried before its first claim.
 		case !claimed:
 			unclaimed = cmp.Or(unclaimed, id)
 		case unclaimed != "":

@@ -48,7 +48,7 @@ func (f finishCall) mayHaveFinished() bool {
 }
 
 type requeueCall struct {
-	id           string
+	id, keyQueue string
 	began, ended time.Duration
 	outcome      outcome
 }
@@ -146,12 +146,8 @@ func (h *propertyHistory) recordExtend(l *heldClaim, until time.Time) {
 func (h *propertyHistory) hasRecentRequeue(l *heldClaim) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	ofKeyQueue := make(map[string]bool)
-	for _, other := range h.holds {
-		ofKeyQueue[other.id] = other.keyQueue() == l.keyQueue()
-	}
 	return slices.ContainsFunc(h.requeueCalls, func(q *requeueCall) bool {
-		return ofKeyQueue[q.id] && (q.outcome == unresolved || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
+		return q.keyQueue == l.keyQueue() && (q.outcome == unresolved || q.outcome == acknowledged && q.ended > l.called-3*time.Second)
 	})
 }
 
@@ -166,10 +162,10 @@ func (h *propertyHistory) leaseEnd(l *heldClaim) time.Duration {
 	return end
 }
 
-func (h *propertyHistory) beginRequeue(id string) func(outcome) {
+func (h *propertyHistory) beginRequeue(id, keyQueue string) func(outcome) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	r := &requeueCall{id: id, began: h.now()}
+	r := &requeueCall{id: id, keyQueue: keyQueue, began: h.now()}
 	h.requeueCalls = append(h.requeueCalls, r)
 	return func(o outcome) {
 		h.mu.Lock()

@@ -43,19 +43,23 @@ type committedDelivery struct {
 
 func (d committedDelivery) keyQueue() string { return d.handler + ":" + d.key }
 
-// newCommitLog returns a commitLog that starts at the current end of the oplog.
-func newCommitLog(ctx context.Context, client *mongo.Client, database string, violate func(string, ...any)) (*commitLog, error) {
-	hello, err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Raw()
-	if err != nil {
-		return nil, err
-	}
-	c := &commitLog{
-		oplog: client.Database("local").Collection("oplog.rs"), database: database, violate: violate,
+func newCommitLog(database string, violate func(string, ...any)) *commitLog {
+	return &commitLog{
+		database: database, violate: violate,
 		unfinished: map[string][]bson.Raw{}, deliveries: map[string]committedDelivery{}, keyQueues: map[string][]string{}, deleted: map[string]bool{},
 		events: map[string]int{}, storedByKey: map[string]int{}, highest: map[string]committedDelivery{}, epochs: map[string]int{},
 	}
+}
+
+// followOplog makes read start at the current end of the oplog.
+func (c *commitLog) followOplog(ctx context.Context, client *mongo.Client) error {
+	hello, err := client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}).Raw()
+	if err != nil {
+		return err
+	}
+	c.oplog = client.Database("local").Collection("oplog.rs")
 	c.last.T, c.last.I = hello.Lookup("lastWrite", "opTime", "ts").Timestamp()
-	return c, nil
+	return nil
 }
 
 // read applies the oplog entries written since the last read.

@@ -40,6 +40,7 @@ type propertyWorld struct {
 	uri, database string
 	seed          uint64
 	admin         *mongo.Client
+	isSharded     bool
 	h             *propertyHistory
 	commits       *commitLog
 	heads         *stallWatcher
@@ -47,7 +48,7 @@ type propertyWorld struct {
 	events        atomic.Uint64
 	wg            sync.WaitGroup
 
-	crashes, releases, claims, requeues, purged atomic.Int64
+	crashes, releases, claims, burials, requeues, purged atomic.Int64
 
 	mu       sync.Mutex
 	errors   map[string]int // count by error text, for the report
@@ -197,7 +198,9 @@ func (w *propertyWorld) startProcesses(ctx context.Context) {
 		})
 	}
 	w.supervise(ctx, "requeuer", runRequeuer, nil)
-	for range 2 {
+	w.supervise(ctx, "burier", runBurier, nil)
+	if !w.isSharded {
+		w.supervise(ctx, "purger", runPurger, nil)
 		w.supervise(ctx, "purger", runPurger, nil)
 	}
 }
@@ -221,8 +224,12 @@ func (w *propertyWorld) checkPeriodically(ctx context.Context) {
 // publications afterwards, so that every claim is in the oplog and every oplog event has a publication.
 func (w *propertyWorld) check(ctx context.Context) historySnapshot {
 	r := w.h.snapshot()
-	if err := w.commits.read(ctx); err != nil {
-		w.h.violate("failed to read the oplog: %s", err.Error())
+	read := w.commits.read
+	if w.isSharded {
+		read = func(ctx context.Context) error { return w.commits.readStored(ctx, w.admin.Database(w.database)) }
+	}
+	if err := read(ctx); err != nil {
+		w.h.violate("failed to read the commits: %s", err.Error())
 	}
 	r.publications = w.h.snapshot().publications
 	for _, v := range checkHistory(r, w.commits) {

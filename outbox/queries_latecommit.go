@@ -116,7 +116,7 @@ func (q *routerQueries) confirmMissingEvents(ctx context.Context, ids []string, 
 // range that it scans. The indexes on the queue names are nearly empty, so one undecided transaction would block the reads
 // of all queues.
 func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
-	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
+	_, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	if unkeyed != nil {
 		docs, err := q.find(ctx, q.deliveries, unkeyed, options.Find().SetHint(q.routing().IDHint()))
 		if err != nil {
@@ -129,12 +129,12 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 	errs := make([]error, len(keyed))
 	wait.RunConcurrently(len(keyed), func(i int) {
 		v := snapshots[keyed[i].keyQueueName] // a claim leases one delivery per queue
-		v.previousIsUnfinished, errs[i] = q.isPreviousUnfinished(checking, p, keyed[i])
+		v.hasUnfinishedPredecessor, errs[i] = q.isPreviousUnfinished(checking, p, keyed[i])
 		v.unavailable = errs[i] != nil
 		q.skipIfAwaitingCommit(p, keyed[i], errs[i])
 	})
-	names = slices.DeleteFunc(names, func(name string) bool { return snapshots[name].unavailable })
-	if err := q.fillLeasedKeyQueues(ctx, names, snapshots); err != nil {
+	available := slices.DeleteFunc(slices.Clone(keyed), func(d storedDelivery) bool { return snapshots[d.keyQueueName].unavailable })
+	if err := q.fillLeasedKeyQueues(ctx, available, snapshots); err != nil {
 		return nil, err
 	}
 	if err := cmp.Or(errs...); err != nil {
@@ -149,9 +149,8 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 // its deliveries. So event 2 can become visible while the shard of the deliveries is still committing event 1, and a plain
 // read would let event 2 run first.
 //
-// One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can be
-// unfinished only after a requeue, or if the predecessor was dead-lettered without a claim. fillLeasedKeyQueues queries
-// for that delivery, but can miss one whose status changes twice between its three reads.
+// One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can
+// then be unfinished only after a requeue, and fillLeasedKeyQueues finds it.
 func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d storedDelivery) (bool, error) {
 	if d.sequence <= 1 {
 		return false, nil
@@ -170,11 +169,15 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 	return active == d.keyQueueName || waiting == d.keyQueueName, err
 }
 
-// findPrevious returns the delivery just before d with the same handler and key, or nil. Without the hint, the query
-// planner would also try other indexes, where it would wait for late commits of other keys.
+// findPrevious returns the delivery just before d with the same handler and key, or nil. It skips deliveries that were
+// finished out of turn, because no claim has checked their predecessors.
+//
+// The read is local, because a new primary's majority read could miss the predecessor altogether. Without the hint, the
+// query planner would also try other indexes, where it would wait for late commits of other keys.
 func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bson.Raw, error) {
 	ofHandler := kv("$gte", d.handlerID+":", "$lt", d.handlerID+";") // filter by _id prefix, because the index lacks the field handler
-	filter := kv("key", d.orderingKey, "sequence", kv("$lt", d.sequence), "_id", ofHandler)
+	finishedOutOfTurn := kv(outOfTurnField, true, "finished_at", kv("$exists", true))
+	filter := kv("key", d.orderingKey, "sequence", kv("$lt", d.sequence), "_id", ofHandler, "$nor", bson.A{finishedOutOfTurn})
 	opts := options.FindOne().SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("active_lane", 1, "waiting_lane", 1))
 	doc, err := q.deliveries.FindOne(ctx, filter, opts, options.FindOne().SetHint(kv("key", 1, "sequence", 1, "_id", 1))).Raw()
 	if mongox.HasCode(err, mongox.CodeBadValue, mongox.CodeIndexNotFound) { // a missing index only makes claims slow

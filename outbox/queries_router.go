@@ -20,6 +20,8 @@ import (
 // Across shards, a $group reads all its input and loses the order, and an aggregation cannot skip an unresponsive shard.
 type routerQueries struct {
 	*Store
+	deliveriesWithMajorityRead *mongo.Collection
+
 	eventRouting   sharding.Routing // tracks outages for events, which may be on other shards than deliveries
 	awaitingCommit expiringSet      // IDs of deliveries whose checks an undecided transaction has blocked
 }
@@ -52,45 +54,57 @@ func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[str
 // fillKeyQueues reads the waiting deliveries before the active ones. In the other order, both queries would miss a delivery
 // that changes from waiting to pending between them.
 func (q *routerQueries) fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	waiting, err := q.findFirstWaiting(ctx, names)
-	if err != nil {
+	if err := q.fillFirstWaiting(ctx, q.deliveries, names, snapshots); err != nil {
 		return err
 	}
-	active, err := q.findActiveDeliveries(ctx, names)
-	if err != nil {
-		return err
-	}
+	return q.fillActive(ctx, q.deliveries, names, snapshots)
+}
+
+func (q *routerQueries) fillFirstWaiting(
+	ctx context.Context, from *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot,
+) error {
+	waiting, err := firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
+		return q.find(ctx, from, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
+			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
+	})
 	for _, doc := range waiting {
 		queue := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]
 		queue.setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
 	}
+	return err
+}
+
+func (q *routerQueries) fillActive(ctx context.Context, from *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
+	active, err := q.findActiveDeliveries(ctx, from, names)
 	for _, doc := range active {
 		addActiveDelivery(snapshots, doc)
 	}
-	return nil
+	return err
 }
 
-func (q *routerQueries) findFirstWaiting(ctx context.Context, names []string) ([]bson.Raw, error) {
-	return firstOfEachGroup(ctx, "waiting_lane", names, func(names []string, limit int) ([]bson.Raw, error) {
-		return q.find(ctx, q.deliveries, q.filterByKeyQueues("waiting_lane", names), options.Find().SetLimit(int64(limit)).
-			SetSort(kv("waiting_lane", 1, "sequence", 1)).SetProjection(kv("waiting_lane", 1, "sequence", 1, "available_at", 1)))
-	})
-}
-
-// fillLeasedKeyQueues calls fillKeyQueues and then rereads the waiting deliveries. fillKeyQueues misses a delivery that
-// changes from pending to waiting between its two reads, and a later delivery could then run ahead of it.
-func (q *routerQueries) fillLeasedKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error {
-	if err := q.fillKeyQueues(ctx, names, snapshots); err != nil {
+// fillLeasedKeyQueues is like fillKeyQueues, but its reads decide whether the leased deliveries may run. They therefore use
+// the read concern majority. A local read would show a completion that a failover can still undo, and the repeated handler
+// would then run after its successor.
+//
+// A new primary's majority read can be older than the read before it. A requeued delivery that has just become pending would
+// then be missed twice, first as no longer waiting and then as not yet active. The local read in between finds it.
+func (q *routerQueries) fillLeasedKeyQueues(
+	ctx context.Context, leased []storedDelivery, snapshots map[string]*keyQueueSnapshot,
+) error {
+	names := mapSlice(leased, keyQueueNameOf)
+	if err := q.fillFirstWaiting(ctx, q.deliveriesWithMajorityRead, names, snapshots); err != nil {
 		return err
 	}
-	waiting, err := q.findFirstWaiting(ctx, names)
-	for _, doc := range waiting {
-		v := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]
-		if sequence, ok := doc.Lookup("sequence").AsInt64OK(); ok && (v.firstWaitingID == "" || sequence < v.firstWaitingSequence) {
-			v.setFirstWaiting(doc.Lookup("_id"), doc.Lookup("sequence"), doc.Lookup("available_at"))
+	_, latest := newKeyQueueSnapshots(names)
+	if err := q.fillActive(ctx, q.deliveries, names, latest); err != nil {
+		return err
+	}
+	for _, d := range leased {
+		if latest[d.keyQueueName].blockReasonFor(d, q.now()) == blockedByPredecessor {
+			snapshots[d.keyQueueName].hasUnfinishedPredecessor = true
 		}
 	}
-	return err
+	return q.fillActive(ctx, q.deliveriesWithMajorityRead, names, snapshots)
 }
 
 func (q *routerQueries) readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error) {

@@ -75,7 +75,7 @@ func isKeyQueueRead(m *mongotest.Message) bool {
 
 // notOnShardedCluster lists the tests that a run on the sharded cluster leaves out. All others must pass there.
 var notOnShardedCluster = []string{
-	// These bring their own standalone or replica set, so they would only repeat the ordinary run.
+	// These bring their own servers, so they would only repeat the ordinary run.
 	"TestAStandaloneServerHasNoTransactions",
 	"TestAnEventIsNotDeliveredBeforeTheMajorityHasIt",
 	"TestAppendOf20000EventsSendsFewCommands",
@@ -85,6 +85,7 @@ var notOnShardedCluster = []string{
 	"TestClaimWorksOnAStandaloneServer",
 	"TestClientTimeoutAppliesToAFrozenServer",
 	"TestNoAbortAfterCommitOnMongos/the_commit_is_rejected",
+	"TestPropertyOrderBehindARouter",
 	"TestRejectedCommit",
 	"TestRejectedRetryOfAnAppliedWriteSucceeds",
 	"TestServerErrorsInATransaction",

@@ -51,14 +51,13 @@ const defaultOpTimeout = 10 * time.Second
 // Only two kinds of background work continue after a call returns. Notifying other processes of a commit takes a few
 // milliseconds. Aborting a failed transaction takes up to 90 s if the server is slow or unavailable.
 type Store struct {
-	cfg                        Config
-	rateLimitedLog             *slog.Logger // rate-limited, for messages that can occur on every call
-	client                     *mongo.Client
-	events                     *mongo.Collection // one document per event, with its payload
-	deliveries                 *mongo.Collection // one document per event and handler
-	deliveriesWithMajorityRead *mongo.Collection // the deliveries collection with majority read concern
-	sequenceCounters           *mongo.Collection // one sequence counter per event key
-	pool                       *mongox.Pool
+	cfg              Config
+	rateLimitedLog   *slog.Logger // rate-limited, for messages that can occur on every call
+	client           *mongo.Client
+	events           *mongo.Collection // one document per event, with its payload
+	deliveries       *mongo.Collection // one document per event and handler
+	sequenceCounters *mongo.Collection // one sequence counter per event key
+	pool             *mongox.Pool
 
 	opTimeout              time.Duration                     // limits a single command; see withOpTimeout
 	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
@@ -102,12 +101,11 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	return &Store{
 		cfg: cfg, rateLimitedLog: texts.RateLimited(cfg.Logger), client: client, wallClock: time.Now, lateCleanupTimeout: abortWaitAfterCtxDone,
 		opTimeout: limit, commitWaitAfterCtxDone: maxCommitWaitAfterCtxDone - minCommitTimeout, leaseTakeoverTimeout: defaultLeaseTakeoverTimeout,
-		events:                     db.Collection(cfg.Prefix + "events"),
-		deliveries:                 db.Collection(cfg.Prefix + "deliveries"),
-		deliveriesWithMajorityRead: db.Collection(cfg.Prefix+"deliveries", options.Collection().SetReadConcern(readconcern.Majority())),
-		sequenceCounters:           db.Collection(cfg.Prefix + "keys"),
-		pool:                       mongox.PoolOf(client),
-		notifier:                   notify.New(db, cfg.Prefix, cfg.Logger),
+		events:           db.Collection(cfg.Prefix + "events"),
+		deliveries:       db.Collection(cfg.Prefix + "deliveries"),
+		sequenceCounters: db.Collection(cfg.Prefix + "keys"),
+		pool:             mongox.PoolOf(client),
+		notifier:         notify.New(db, cfg.Prefix, cfg.Logger),
 	}, nil
 }
 

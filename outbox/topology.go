@@ -61,7 +61,8 @@ func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen.deliveriesWithCurrentRead = s.deliveriesWith(readconcern.Linearizable())
 	switch {
 	case server.Router:
-		chosen.queries = &routerQueries{Store: s, eventRouting: sharding.For(true)}
+		majority := s.deliveriesWith(readconcern.Majority())
+		chosen.queries = &routerQueries{Store: s, deliveriesWithMajorityRead: majority, eventRouting: sharding.For(true)}
 	case server.Standalone:
 		chosen.queries = directQueries{s, s.deliveries}
 		chosen.deliveriesWithCurrentRead = s.deliveries

@@ -114,6 +114,7 @@ func TestOutboxAcrossShards(t *testing.T) {
 	f := newOutboxFixture(t, mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1}), "hashed")
 	t.Run("AnEventThatCommitsLateIsNotDeadLettered", f.testLateEvent)
 	t.Run("ADeliveryThatCommitsLateIsNotOvertaken", f.testLateDelivery)
+	t.Run("ADeadLetterDoesNotHideALateCommit", f.testLateDeliveryBeforeADeadLetter)
 	t.Run("ReadingAQueueCostsTheSameAtAnyLength", f.testQueueCost)
 	t.Run("NoUpdateIsBroadcast", f.testNoBroadcast)
 	t.Run("AChunkMovesDuringComplete", f.testMoveDuringComplete)

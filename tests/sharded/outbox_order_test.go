@@ -1,7 +1,9 @@
 package sharded_test
 
 import (
+	"cmp"
 	"context"
+	"io"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +15,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -48,5 +53,66 @@ func (f *outboxFixture) testPredecessorStartsToWait(t *testing.T) {
 	require.True(t, raced.Load())
 	for _, d := range ds {
 		require.EqualValues(t, 2, d.Sequence)
+	}
+}
+
+// Append cannot see the first event, so the second is pending, and Bury makes the third pending.
+func (f *outboxFixture) testLateDeliveryBeforeADeadLetter(t *testing.T) {
+	key := f.keyOn(1)
+	f.cluster.MoveChunkOf(f.db.Name(), "outbox_keys", key, 0)
+	first := f.message(0, "hidden", key)
+	second := f.message(0, "hidden", key)
+	f.appendWithLateCommit(t, 1, first, "outbox_keys", bson.M{"_id": key})
+	require.NoError(t, f.append(t.Context(), second, f.message(0, "hidden", key)))
+	require.NoError(t, f.store.Bury(t.Context(), &outbox.Delivery{ID: "hidden:" + second.ID}, nil))
+	require.Equal(t, first.ID, outboxClaim(t, f.store, "hidden", 1)[0].Message.ID)
+}
+
+// The secondaries stop replicating after a claim has leased the second delivery, and before the first is completed.
+func TestUnreplicatedCompletionAdmitsNoSuccessor(t *testing.T) {
+	t.Parallel()
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1, Members: 3})
+	f := newOutboxFixture(t, cluster, "hashed")
+	key := f.keyOn(1)
+	require.NoError(t, f.append(t.Context(), f.message(1, "h", key), f.message(1, "h", key)))
+	first := outboxClaim(t, f.store, "h", 1)[0]
+	require.ErrorIs(t, f.store.Transaction(t.Context(), func(ctx context.Context) error { // makes the second delivery pending
+		return cmp.Or(f.store.Complete(ctx, first), io.EOF)
+	}), io.EOF)
+	leased, mayRead, decided := make(chan error, 1), make(chan struct{}), make(chan string, 10)
+	var hasLease atomic.Bool
+	s := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+		if !e.Command.Lookup("filter", "sequence", "$lt").IsZero() && !hasLease.Swap(true) {
+			leased <- nil
+			<-mayRead
+		} else if e.CommandName == "update" && hasLease.Load() {
+			wait.TrySend(decided, "given back")
+		}
+	}}))
+	claimEnded := inBackground(func() error {
+		_, err := s.Claim(patientContext(t), outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: time.Hour})
+		wait.TrySend(decided, "returned")
+		return err
+	})
+	require.NoError(t, mongotest.Receive(t, leased))
+
+	setReplicationPause(t, cluster.Shard(1), "alwaysOn")
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	require.ErrorIs(t, f.store.Complete(ctx, first), mongostore.ErrUnknownOutcome)
+	require.Equal(t, 1, f.count(t, bson.M{"key": key, "status": "completed"}), "the primary has applied the completion")
+	close(mayRead)
+
+	require.Equal(t, "given back", mongotest.Receive(t, decided))
+	setReplicationPause(t, cluster.Shard(1), "off")
+	require.NoError(t, mongotest.Receive(t, claimEnded))
+}
+
+func setReplicationPause(t *testing.T, shard *mongotest.Cluster, mode string) {
+	primary := shard.Primary()
+	for _, node := range shard.Nodes() {
+		if node != primary {
+			setFailPoint(t, node.Client(), "stopReplProducer", mode)
+		}
 	}
 }

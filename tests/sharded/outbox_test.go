@@ -12,7 +12,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -22,7 +21,6 @@ func TestOutboxShardKeyRules(t *testing.T) {
 	t.Parallel()
 	f := newOutboxFixture(t, mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1}), 1)
 	t.Run("OneIDOnTwoShards", f.testNamesakes)
-	t.Run("TheMajorityIsAwaitedOnTheDeliverysShard", f.testBarrier)
 	t.Run("AnUndecidedTransactionBlocksOnlyItsKey", f.testUndecidedTransaction)
 	t.Run("APredecessorThatStartsToWaitIsNotOvertaken", f.testPredecessorStartsToWait)
 	t.Run("ClaimWorksWithoutTheIndexByKey", f.testClaimWithoutKeyIndex)
@@ -48,22 +46,6 @@ func (f *outboxFixture) testNamesakes(t *testing.T) {
 		require.NoError(t, f.store.Complete(t.Context(), bare))
 		require.Equal(t, 1, f.count(t, bson.M{"key": msg.Key, "status": "completed"}))
 		require.Equal(t, 1, f.count(t, bson.M{"key": oldKey, "status": "dead"}))
-	}
-}
-
-// The shard applies every update but confirms none, so only a wait on that shard shows that the outcome is unknown.
-func (f *outboxFixture) testBarrier(t *testing.T) {
-	for shard := range 2 {
-		require.NoError(t, f.append(t.Context(), f.message(0, "barrier", f.keyOn(shard))))
-		s := f.newStore(t, options.Client().SetRetryWrites(false))
-		d := outboxClaim(t, s, "barrier", 1)[0]
-		restore := mongotest.FailCommand(t, f.cluster.Shard(shard).Client(), mongotest.FailPoint{
-			Commands: []string{"update"}, Namespace: f.db.Name() + ".outbox_deliveries", Internal: true,
-			WriteConcernError: bson.D{{Key: "code", Value: 64}, {Key: "errmsg", Value: "waiting for replication timed out"}},
-		})
-		require.ErrorIs(t, s.Complete(t.Context(), d), mongostore.ErrUnknownOutcome)
-		restore()
-		require.NoError(t, s.Complete(t.Context(), d))
 	}
 }
 
