@@ -37,6 +37,26 @@ var routerOrderTests = tests{
 		require.False(t, late.runUntil(isUpdate), "e-1 was admitted")
 	},
 
+	// The commit point is from before both events, until the claim reads the active deliveries.
+	"PredecessorIsSeenThroughAStaleCommitPoint": func(t *testing.T, b *bundle) {
+		mongotest.SkipIfShort(t, "is a variant")
+		stale := mongotest.NewStaleReads(t, b.client)
+		b.append(t, msgs("e", "k", 2)...)
+		waiting := kv("status", "waiting", "waiting_lane", "h:k")
+		pending := kv("status", "pending", "active_lane", "h:k", "due_at", b.clock.Now())
+		edit(t, b.deliveries, "h:e-0", kv("$set", waiting, "$unset", kv("active_lane", "", "due_at", "")))
+		edit(t, b.deliveries, "h:e-1", kv("$set", pending, "$unset", kv("waiting_lane", "")))
+		late := b.newSteppedClaim(t)
+		late.runUntil(readsPrevious)
+		stale.FailOver()
+		late.setHook(stale.Serve)
+		late.runUntil(readsActive)
+		late.setHook(mongotest.Always(mongotest.Pass))
+
+		late.finish()
+		require.NotContains(t, idsOf(late.claimed), "h:e-1")
+	},
+
 	"RequeuedDeliveryDoesNotReturnToWaiting": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "sends many commands")
 		b.append(t, msgs("e", "k", 4)...)

@@ -107,7 +107,7 @@ func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, lim
 		if c.demand.firstAttemptsOnly {
 			filter = append(filter, kv("attempts", 0)...)
 		}
-		docs, err := c.poller.findDeliveries(ctx, sharding.Poll{Filter: filter, Sort: kv("due_at", 1, "_id", 1), Skip: skip, Limit: drop + limit})
+		docs, err := c.poller.findDue(ctx, sharding.Poll{Filter: filter, Sort: kv("due_at", 1, "_id", 1), Skip: skip, Limit: drop + limit})
 		if err != nil {
 			return nil, err
 		}

@@ -17,6 +17,8 @@ type poller struct {
 	waitsForAll  bool        // fail instead of skipping a shard that does not answer
 	skippedShard atomic.Bool // a query skipped a shard that did not answer
 	omittedWork  atomic.Bool // a due delivery was left out, because a shard has not finished committing a transaction
+
+	dueReadAt bson.Timestamp // behind a router, the cluster time of the latest findDue
 }
 
 func (s *Store) newPoller(waitsForAll bool) *poller {
@@ -26,6 +28,20 @@ func (s *Store) newPoller(waitsForAll bool) *poller {
 func (p *poller) findDeliveries(ctx context.Context, q sharding.Poll) ([]bson.Raw, error) {
 	q.Coll = p.store.deliveries
 	docs, _, err := p.find(ctx, p.store.routing(), q)
+	return docs, err
+}
+
+// findDue is findDeliveries for the query from which a claim selects its deliveries. Its calls must not overlap.
+func (p *poller) findDue(ctx context.Context, q sharding.Poll) (docs []bson.Raw, err error) {
+	if !p.store.routing().IsSharded() {
+		return p.findDeliveries(ctx, q)
+	}
+	ctx, cancel := p.store.withOpTimeout(ctx) // inside a session, a distant deadline would replace the timeout
+	defer cancel()
+	p.dueReadAt, err = sharding.ClusterTimeOf(ctx, p.store.client, func(ctx context.Context) (err error) {
+		docs, err = p.findDeliveries(ctx, q)
+		return err
+	})
 	return docs, err
 }
 

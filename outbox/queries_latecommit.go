@@ -147,7 +147,8 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 //
 // The read waits for late commits. A key's publishers take turns only at its counter, which may be on another shard than
 // its deliveries. So event 2 can become visible while the shard of the deliveries is still committing event 1, and a plain
-// read would let event 2 run first.
+// read would let event 2 run first. The read also waits for the time at which the claim found d, because a new primary's
+// majority read could otherwise miss the predecessor altogether.
 //
 // One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can
 // then be unfinished only after a requeue, and fillLeasedKeyQueues finds it.
@@ -157,7 +158,7 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 	}
 	var previous bson.Raw
 	err := awaitLateCommit(ctx, p, func(ctx context.Context) error {
-		return sharding.AwaitingLateCommits(ctx, q.client, func(ctx context.Context) (err error) {
+		return sharding.ReadAfter(ctx, q.client, p.dueReadAt, func(ctx context.Context) (err error) {
 			previous, err = q.findPrevious(ctx, d)
 			return err
 		})
@@ -172,16 +173,15 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 // findPrevious returns the delivery just before d with the same handler and key, or nil. It skips deliveries that were
 // finished out of turn, because no claim has checked their predecessors.
 //
-// The read is local, because a new primary's majority read could miss the predecessor altogether. Without the hint, the
-// query planner would also try other indexes, where it would wait for late commits of other keys.
+// Without the hint, the query planner would also try other indexes, where it would wait for late commits of other keys.
 func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bson.Raw, error) {
 	ofHandler := kv("$gte", d.handlerID+":", "$lt", d.handlerID+";") // filter by _id prefix, because the index lacks the field handler
 	finishedOutOfTurn := kv(outOfTurnField, true, "finished_at", kv("$exists", true))
 	filter := kv("key", d.orderingKey, "sequence", kv("$lt", d.sequence), "_id", ofHandler, "$nor", bson.A{finishedOutOfTurn})
 	opts := options.FindOne().SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("active_lane", 1, "waiting_lane", 1))
-	doc, err := q.deliveries.FindOne(ctx, filter, opts, options.FindOne().SetHint(kv("key", 1, "sequence", 1, "_id", 1))).Raw()
+	doc, err := q.deliveriesWithMajorityRead.FindOne(ctx, filter, opts, options.FindOne().SetHint(kv("key", 1, "sequence", 1, "_id", 1))).Raw()
 	if mongox.HasCode(err, mongox.CodeBadValue, mongox.CodeIndexNotFound) { // a missing index only makes claims slow
-		doc, err = q.deliveries.FindOne(ctx, filter, opts).Raw()
+		doc, err = q.deliveriesWithMajorityRead.FindOne(ctx, filter, opts).Raw()
 	}
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil, nil

@@ -70,18 +70,28 @@ func bulkUpdate(ctx context.Context, coll *mongo.Collection, models []mongo.Writ
 	return res.MatchedCount, nil
 }
 
-// AwaitingLateCommits calls read in a session whose local reads wait for transactions that are still committing on a
-// shard. A read waits for every prepared transaction that has written an index entry in or next to the range that it
-// scans. Unlike a linearizable read, it causes no write.
-func AwaitingLateCommits(ctx context.Context, client *mongo.Client, read func(context.Context) error) error {
+// ClusterTimeOf calls read in a session, and returns a cluster time by which everything that it has read was written.
+func ClusterTimeOf(ctx context.Context, client *mongo.Client, read func(context.Context) error) (at bson.Timestamp, err error) {
+	session, err := client.StartSession(options.Session().SetCausalConsistency(false))
+	if err != nil {
+		return at, err
+	}
+	defer session.EndSession(ctx)
+	err = read(mongo.NewSessionContext(ctx, session))
+	at.T, at.I, _ = session.ClusterTime().Lookup("$clusterTime", "clusterTime").TimestampOK()
+	return at, err
+}
+
+// ReadAfter calls read in a session whose reads wait until their shard has reached the given cluster time. They also wait for
+// transactions that are still committing there: for every prepared one that has written an index entry in or next to the
+// range that a read scans. Unlike a linearizable read, such a read causes no write if the shard has written since that time.
+func ReadAfter(ctx context.Context, client *mongo.Client, at bson.Timestamp, read func(context.Context) error) error {
 	session, err := client.StartSession(options.Session().SetCausalConsistency(true))
 	if err != nil {
 		return err
 	}
 	defer session.EndSession(ctx)
-	// Any operation time makes the driver send afterClusterTime. The server then waits for prepared transactions, however
-	// early that time is.
-	if err := session.AdvanceOperationTime(&bson.Timestamp{T: 1}); err != nil {
+	if err := session.AdvanceOperationTime(&at); err != nil { // makes the driver send afterClusterTime
 		return err
 	}
 	return read(mongo.NewSessionContext(ctx, session))

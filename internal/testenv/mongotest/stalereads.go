@@ -50,7 +50,7 @@ func (s *StaleReads) Serve(m *Message) Action {
 	if level == "linearizable" || slices.Contains([]string{"insert", "update", "delete", "findAndModify"}, m.Command) {
 		s.isActive.Store(false)
 	}
-	if level != "majority" || !s.isActive.Load() {
+	if level != "majority" || !s.isActive.Load() || s.waitsForALaterCommitPoint(m) {
 		return Pass
 	}
 	var request bson.D
@@ -63,4 +63,11 @@ func (s *StaleReads) Serve(m *Message) Action {
 		request = append(request, bson.E{Key: e.Key(), Value: value})
 	}
 	return proxy.Replace(request)
+}
+
+func (s *StaleReads) waitsForALaterCommitPoint(m *Message) bool {
+	var wanted, known bson.Timestamp
+	wanted.T, wanted.I, _ = m.Request.Lookup("readConcern", "afterClusterTime").TimestampOK()
+	known.T, known.I = s.commitPoint.Timestamp()
+	return wanted.After(known)
 }
