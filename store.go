@@ -29,8 +29,8 @@ import (
 // at startup. A Store is safe for concurrent use, and concurrent calls can share one server command; see
 // docs/store-reference.md#shared-commands.
 //
-// A Store runs no goroutines between calls, except to notify other processes of a commit, or to finish a shared command
-// whose callers have returned. Close waits for both.
+// A Store runs no goroutines between calls, except to notify other processes of a commit, to finish a shared command
+// whose callers have returned, or to look for dead connections after a timeout. None remains after Close.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
@@ -154,7 +154,7 @@ func (s *Store) Close(ctx context.Context) error {
 	}
 	for _, idle := range []func(context.Context) error{
 		s.seqAllocator.WaitIdle, s.loadBatcher.WaitIdle, s.insertBatcher.WaitIdle, s.updateBatcher.WaitIdle, s.secondUpdateBatcher.WaitIdle,
-		s.notifier.Flush,
+		s.notifier.Flush, s.executions.Pool().StopConnectionCheck,
 	} {
 		if err := idle(ctx); err != nil {
 			return wrapDriverError("close", "", err)
@@ -168,7 +168,7 @@ func (s *Store) Close(ctx context.Context) error {
 
 // withOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return mongox.WithOpTimeout(ctx, s.cfg.OpTimeout)
+	return s.executions.Pool().WithOpTimeout(ctx, s.cfg.OpTimeout)
 }
 
 // now returns the time of Config.Clock in Unix seconds, as documents store it.

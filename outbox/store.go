@@ -48,8 +48,9 @@ const defaultOpTimeout = 10 * time.Second
 
 // Store stores events and their deliveries. It is safe for concurrent use.
 //
-// Only two kinds of background work continue after a call returns. Notifying other processes of a commit takes a few
-// milliseconds. Aborting a failed transaction takes up to 90 s if the server is slow or unavailable.
+// Only three kinds of background work continue after a call returns. Notifying other processes of a commit takes a few
+// milliseconds. Looking for dead connections after a timeout takes up to 10 s. Aborting a failed transaction takes up to 90 s
+// if the server is slow or unavailable.
 type Store struct {
 	cfg              Config
 	rateLimitedLog   *slog.Logger // rate-limited, for messages that can occur on every call
@@ -155,7 +156,7 @@ func inYearRange(t time.Time, firstYear int) bool {
 // withOpTimeout applies the timeout for a single command. If ctx has a deadline, that deadline applies instead, unless the
 // caller retries commands that time out (see mongox.Retrier).
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return mongox.WithOpTimeout(ctx, s.opTimeout)
+	return s.pool.WithOpTimeout(ctx, s.opTimeout)
 }
 
 func (s *Store) find(ctx context.Context, coll *mongo.Collection, filter bson.D, opts ...options.Lister[options.FindOptions]) (docs []bson.Raw, err error) {

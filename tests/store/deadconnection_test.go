@@ -2,10 +2,13 @@ package store_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	driverevent "go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
@@ -166,4 +169,27 @@ func TestCommandThatIsNotRetriedKeepsItsDeadline(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, page.Items, 1)
 	require.Equal(t, 1, b.proxy.Seen("find")+b.proxy.Seen("aggregate"))
+}
+
+// After the timeout, the store looks for dead connections with pings, which get no reply either.
+func TestCloseEndsTheSearchForDeadConnections(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	b := newHarness(t, mongotest.AnyServer(t)).withIndexes(t)
+	var inUse atomic.Int64
+	monitor := &driverevent.PoolMonitor{Event: func(e *driverevent.PoolEvent) {
+		inUse.Add(map[string]int64{driverevent.ConnectionCheckedOut: 1, driverevent.ConnectionCheckedIn: -1}[e.Type])
+	}}
+	p := b.withProxyOptions(t, options.Client().SetPoolMonitor(monitor), func(c *mongostore.Config) { c.OpTimeout = 30 * time.Second })
+	p.proxy.ShowHousekeeping(true)
+	p.proxy.OnRequest(mongotest.Always(mongotest.Drop, "find", "ping"))
+	pingsBefore := p.proxy.Seen("ping")
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+	defer cancel()
+	require.Error(t, p.store.Load(ctx, "e", &order{}))
+	require.Eventually(t, func() bool { return p.proxy.Seen("ping") > pingsBefore }, mongotest.Timeout, time.Millisecond)
+
+	require.NoError(t, p.store.Close(t.Context()))
+
+	require.Zero(t, inUse.Load(), "a ping still has a connection")
 }

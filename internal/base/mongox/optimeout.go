@@ -132,11 +132,12 @@ func WithOpTimeout(ctx context.Context, d time.Duration) (context.Context, conte
 	d *= time.Duration(try & -try)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() {
-		// Count a command that has used nearly all of d as timed out, because the server ends a command shortly before the
-		// deadline.
-		if time.Since(began) > d-d/10 {
+		if isNearlyAll(time.Since(began), d) {
 			r.timeouts.CompareAndSwap(try-1, try) // commands that time out concurrently count as one try
 		}
 		cancel()
 	}
 }
+
+// isNearlyAll reports whether a command that took so long has timed out. The server ends a command shortly before its deadline.
+func isNearlyAll(took, timeout time.Duration) bool { return took > timeout-timeout/10 }

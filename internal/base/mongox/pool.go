@@ -18,10 +18,14 @@ import (
 // connections in order of arrival. Without a limit, a lease renewal would wait behind all queued writes, and the lease
 // could expire under load. Pool imposes no limit until LearnSize has read the client's pool size from a cursor. It is safe
 // for concurrent use.
+//
+// Pool also closes the client's dead connections; see pool_check.go.
 type Pool struct {
-	learn        sync.Once
-	slots        atomic.Pointer[poolSlots] // nil if there is no limit
-	abortResends chan struct{}             // a semaphore that limits concurrent resends of aborts
+	client          weak.Pointer[mongo.Client]
+	connectionCheck connectionCheck
+	learn           sync.Once
+	slots           atomic.Pointer[poolSlots] // nil if there is no limit
+	abortResends    chan struct{}             // a semaphore that limits concurrent resends of aborts
 
 	commitLatency              atomic.Int64 // moving average, in nanoseconds
 	openTransactions           atomic.Int64
@@ -39,7 +43,7 @@ var poolsByClient sync.Map // from weak.Pointer[mongo.Client] to *Pool
 // PoolOf returns the Pool of a client.
 func PoolOf(client *mongo.Client) *Pool {
 	key := weak.Make(client)
-	pool, existed := poolsByClient.LoadOrStore(key, &Pool{abortResends: make(chan struct{}, maxAbortResends)})
+	pool, existed := poolsByClient.LoadOrStore(key, &Pool{client: key, abortResends: make(chan struct{}, maxAbortResends)})
 	if !existed {
 		runtime.AddCleanup(client, poolsByClient.Delete, any(key))
 	}

@@ -1,0 +1,107 @@
+package mongox_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+// checkedClient is a client behind a proxy, which counts the connections that its commands ask for, and those that it closes.
+type checkedClient struct {
+	*mongo.Client
+	pool              *mongox.Pool
+	checkouts, closed atomic.Int64
+}
+
+func newCheckedClient(t *testing.T, proxy *mongotest.Proxy, poolSize uint64) *checkedClient {
+	c := &checkedClient{}
+	monitor := &event.PoolMonitor{Event: func(e *event.PoolEvent) {
+		switch e.Type {
+		case event.ConnectionCheckOutStarted:
+			c.checkouts.Add(1)
+		case event.ConnectionClosed:
+			c.closed.Add(1)
+		}
+	}}
+	c.Client = mongotest.Connect(t, proxy.URI(), options.Client().SetPoolMonitor(monitor).SetMaxPoolSize(poolSize))
+	c.pool = mongox.PoolOf(c.Client)
+	t.Cleanup(func() { require.NoError(t, c.pool.StopConnectionCheck(context.Background())) })
+	return c
+}
+
+// timeOut imitates a command that uses up the shortest deadline that starts a check.
+func (c *checkedClient) timeOut(t *testing.T, opTimeout time.Duration) {
+	ctx, cancel := context.WithTimeout(t.Context(), opTimeout/9)
+	defer cancel()
+	ctx, cancel = c.pool.WithOpTimeout(ctx, opTimeout)
+	<-time.After(opTimeout / 9)
+	<-ctx.Done()
+	cancel()
+}
+
+func TestConnectionCheckClosesDeadConnections(t *testing.T) {
+	t.Parallel()
+	nat := mongotest.NewNAT(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, nat.Proxies[0], 100)
+	nat.Forget(t, c.Client, 20)
+	c.timeOut(t, 5*time.Second)
+	require.Eventually(t, func() bool { return c.closed.Load() >= 20 }, mongotest.Timeout, 10*time.Millisecond)
+	require.NoError(t, c.Ping(t.Context(), nil))
+}
+
+// A NAT forgets only idle connections, and the driver reuses the latest connection first.
+func TestConnectionCheckReachesDeadConnectionsBelowALiveOne(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	nat := mongotest.NewNAT(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, nat.Proxies[0], 100)
+	nat.Forget(t, c.Client, 21)
+	nat.RememberNext()
+	require.NoError(t, c.Ping(t.Context(), nil))
+	nat.Proxies[0].OnReply(mongotest.Always(mongotest.Delay(100*time.Millisecond), "ping")) // a round trip in which the other pings begin
+	c.timeOut(t, 10*time.Second)
+	require.Eventually(t, func() bool { return c.closed.Load() >= 20 }, mongotest.Timeout, 10*time.Millisecond)
+}
+
+// All connections are busy, and 50 commands time out.
+func TestConnectionCheckUnderOverloadSendsNoPing(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
+	proxy.OnRequest(mongotest.Always(mongotest.Drop, "listDatabases"))
+	c := newCheckedClient(t, proxy, 2)
+	for range 2 {
+		go func() { _, _ = c.ListDatabaseNames(t.Context(), map[string]any{}) }()
+	}
+	require.Eventually(t, func() bool { return proxy.Seen("listDatabases") == 2 }, mongotest.Timeout, 10*time.Millisecond)
+	before, pingsBefore := c.checkouts.Load(), proxy.Seen("ping")
+
+	mongotest.Concurrently(50, func(int) { c.timeOut(t, 10*time.Second) })
+	c.pool.AwaitConnectionCheck()
+
+	require.EqualValues(t, 8, c.checkouts.Load()-before, "one round waits for connections")
+	require.Equal(t, pingsBefore, proxy.Seen("ping"))
+	require.Zero(t, c.closed.Load())
+}
+
+func TestConnectionCheckOfASlowServerIsOneRoundPerTimeout(t *testing.T) {
+	t.Parallel()
+	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, proxy, 100)
+	before := proxy.Seen("ping")
+	for range 3 {
+		c.pool.StartConnectionCheck(time.Hour)
+		c.pool.AwaitConnectionCheck()
+	}
+	require.Equal(t, 8, proxy.Seen("ping")-before)
+	require.Zero(t, c.closed.Load())
+}
