@@ -182,6 +182,21 @@ var pathTests = tests{
 		require.Len(t, b.dueTimers(t, 300, 0), len(keys))
 	},
 
+	// The first commit after harel's is a pipeline, whose depth the server limits.
+	"ManyHarelKeysWithADollarAreCancelledAtOnce": func(t *testing.T, b *bundle) {
+		timers := d("$kept", 100)
+		cancel := mongostore.Changes{Processed: "e"}
+		for _, path := range numberedIDs("$pay", 200) {
+			timers = append(timers, d(path, 100)...)
+			cancel.Timers = append(cancel.Timers, mongostore.TimerOp{Path: path, Cancel: true})
+		}
+		b.insert(t, d("_id", "o", "version", 1, "data", `{"version":1}`, "timers", timers))
+
+		b.commit(t, b.load(t, "o"), cancel)
+
+		require.Equal(t, []string{"o:$kept@100"}, timerNames(b.inspect(t, "o").Timers))
+	},
+
 	"WithNULOrInvalidUTF8AreRejected": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
 		for _, path := range []string{"a\x00b", "\x00", "a\xff", "\xed\xa0\x80"} {

@@ -127,10 +127,8 @@ func (r *Rules) fieldsToRemoveInPipeline(c *Commit) (unset, timerNamesWithDollar
 }
 
 func unsetDollarPrefixedTimersStage(names []string) bson.D {
-	rest := any("$timers")
-	for _, name := range names {
-		rest = withoutField(name, rest)
-	}
+	// A filter keeps the expression flat. One nested operator for each timer would exceed the server's limit on depth.
+	rest := op("$arrayToObject", filterExpr(op("$objectToArray", "$timers"), not(compare("$$this.k", "$in", literal(names)))))
 	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
 }
 
