@@ -15,6 +15,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -311,4 +312,35 @@ func TestStatsAndBacklogReadNoCompletedDelivery(t *testing.T) {
 	require.Less(t, mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[0].Body).DocsExamined, int64(10))
 	totals := mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[1].Body)
 	require.Less(t, totals.KeysExamined+totals.DocsExamined, int64(20))
+}
+
+// Atlas Free and Flex allow 50 stages in a pipeline.
+func TestPollOfManySubscriptionsIsOneShortPipeline(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "stores many documents")
+	b := newFreshBundle(t)
+	handlers := shortNames(300)
+	var backlog []any
+	for i := range 3000 {
+		backlog = append(backlog, kv("_id", fmt.Sprint(i), "handler", handlers[i%100], "due_at", b.clock.Now().Add(time.Duration(i)*time.Millisecond)))
+	}
+	_, err := b.deliveries.InsertMany(t.Context(), backlog)
+	require.NoError(t, err)
+	strict := options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true))
+	for _, opts := range []*options.ClientOptions{options.Client(), strict} {
+		s, sent := b.monitoredStore(t, opts)
+
+		due, next, err := s.FindDueHandlers(t.Context(), handlers, time.Minute)
+
+		require.NoError(t, err)
+		require.Equal(t, handlers[:1], due)
+		require.WithinDuration(t, b.clock.Now().Add(time.Millisecond), next, 0)
+		if mongotest.WantsSharded() {
+			continue // a router gets finds
+		}
+		require.Equal(t, []string{"aggregate"}, sent.Names())
+		require.Less(t, len(rawbson.ArrayValues(sent.Commands()[0].Body.Lookup("pipeline"))), 10)
+		totals := mongotest.Explain(t, b.server.Client(t, opts).Database(b.db.Name()), sent.Commands()[0].Body)
+		require.Less(t, totals.KeysExamined+totals.DocsExamined, int64(2*len(handlers)), "%+v", totals)
+	}
 }

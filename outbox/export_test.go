@@ -64,3 +64,8 @@ func (s *Store) EndLockPause(handler string) {
 
 // SkipRepairs keeps claims from checking for stalled queues, so that a test sees only the commands of the claim itself.
 func (s *Store) SkipRepairs() { s.wallClock = func() time.Time { return time.Time{} } }
+
+// FindDueHandlers runs the poll of a bus.
+func (s *Store) FindDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) ([]string, time.Time, error) {
+	return s.findDueHandlers(ctx, s.newPoller(false), handlers, lookahead)
+}

@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"maps"
-	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -117,14 +116,15 @@ func (q directQueries) readMaxSequenceByKey(ctx context.Context, keys []string) 
 	return decodeSequencesByKey(docs), err
 }
 
+// readEarliestDue reads one index key per handler. Its pipeline must not grow with the number of handlers, because Atlas Free
+// and Flex allow only 50 stages.
 func (q directQueries) readEarliestDue(ctx context.Context, _ *poller, handlers []string, until time.Time) (all []bson.Raw, err error) {
-	for chunk := range slices.Chunk(handlers, 500) { // a pipeline has at most 1,000 stages
-		docs, err := q.aggregate(ctx, q.deliveries, mapSlice(chunk, func(h string) bson.A {
-			return bson.A{
-				kv("$match", kv("handler", h, "due_at", kv("$lte", until))), kv("$sort", kv("due_at", 1)), kv("$limit", 1),
-				kv("$project", kv("_id", 0, "handler", 1, "due_at", 1)),
-			}
-		})...)
+	for _, chunk := range splitIntoCommandBatches(handlers) {
+		docs, err := q.aggregate(ctx, q.deliveries, bson.A{
+			kv("$match", kv("handler", inOperatorCondition(chunk), "due_at", kv("$lte", until))),
+			kv("$sort", kv("handler", 1, "due_at", 1)),
+			kv("$group", kv("_id", "$handler", "handler", kv("$first", "$handler"), "due_at", kv("$first", "$due_at"))),
+		})
 		if err != nil {
 			return all, err
 		}
