@@ -9,11 +9,13 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/event"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -22,12 +24,22 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// measureTraffic returns the bytes of all commands and replies while two engines execute a run in turns.
-func measureTraffic(f *fixture, size int, register func(*flow.Engine) *flow.Workflow[int, int]) int64 {
+// measureTraffic returns the bytes of the counted commands and their replies while two engines execute a run in turns.
+func measureTraffic(f *fixture, size int, register func(*flow.Engine) *flow.Workflow[int, int], isCounted func(bson.Raw) bool) int64 {
 	var bytes atomic.Int64
+	var counted sync.Map // the request IDs of the counted commands
 	client := f.server.Client(f.t, options.Client().SetMonitor(&event.CommandMonitor{
-		Started:   func(_ context.Context, e *event.CommandStartedEvent) { bytes.Add(int64(len(e.Command))) },
-		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { bytes.Add(int64(len(e.Reply))) },
+		Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if isCounted(e.Command) {
+				counted.Store(e.RequestID, true)
+				bytes.Add(int64(len(e.Command)))
+			}
+		},
+		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if _, ok := counted.LoadAndDelete(e.RequestID); ok {
+				bytes.Add(int64(len(e.Reply)))
+			}
+		},
 	}))
 	var engines [2]*flow.Engine
 	var w *flow.Workflow[int, int]
@@ -48,8 +60,16 @@ func measureTraffic(f *fixture, size int, register func(*flow.Engine) *flow.Work
 	}
 	total := bytes.Load()
 	require.Equal(f.t, size, result(f, run))
-	f.t.Logf("size %d: %.1f MB", size, float64(total)/1e6)
+	f.t.Logf("size %d: %.2f MB", size, float64(total)/1e6)
 	return total
+}
+
+func isAnyCommand(bson.Raw) bool { return true }
+
+func readsCheckpoints(command bson.Raw) bool {
+	collectionOfGetMore, _ := command.Lookup("collection").StringValueOK()
+	target := commandTarget(command)
+	return target == "find flow_checkpoints" || target == "aggregate flow_checkpoints" || collectionOfGetMore == "flow_checkpoints"
 }
 
 func registerRounds(e *flow.Engine) *flow.Workflow[int, int] {
@@ -68,13 +88,15 @@ func registerRounds(e *flow.Engine) *flow.Workflow[int, int] {
 func TestTrafficOfARunGrowsOnlyWithItsRounds(t *testing.T) {
 	mongotest.SkipIfShort(t, "executes 1,100 rounds")
 	withTransactions(t, func(t *testing.T, f *fixture) { // messages are larger on a replica set
-		few, many := measureTraffic(f, 100, registerRounds), measureTraffic(f, 1000, registerRounds)
+		few := measureTraffic(f, 100, registerRounds, isAnyCommand)
+		many := measureTraffic(f, 1000, registerRounds, isAnyCommand)
 
 		require.LessOrEqual(t, many, int64(40e6))
 		require.LessOrEqual(t, many, 12*few)
 	})
 }
 
+// Only the reads of checkpoints count. The other commands depend on how many children happen to share a wake of their parent.
 func TestTrafficOfAParentGrowsOnlyWithItsChildren(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -88,8 +110,10 @@ func TestTrafficOfAParentGrowsOnlyWithItsChildren(t *testing.T) {
 			})
 		}
 		children := 250
-		few, many := measureTraffic(f, children, register), measureTraffic(f, 4*children, register)
+		few := measureTraffic(f, children, register, readsCheckpoints)
+		many := measureTraffic(f, 4*children, register, readsCheckpoints)
 
+		require.Greater(t, few, int64(children*1000), "each result is read")
 		require.LessOrEqual(t, many, 5*few)
 	})
 }
