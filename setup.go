@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
+	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/hook"
@@ -20,7 +21,7 @@ import (
 
 // Setup creates the store's collections and indexes. Call it at startup: it is idempotent, and safe to call from many
 // processes at once. It logs a warning if the settings that processes must agree on differ from those of the last
-// Setup; see Config.
+// Setup; see Config. It logs an error if the server lacks updates with an aggregation pipeline, which retries need.
 //
 // Without Setup the store works, more slowly, but it does not check the collation. With a case-insensitive one, a call
 // for ID "a" may find or delete execution "A".
@@ -36,10 +37,20 @@ func (s *Store) Setup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err = s.setUpCollections(ctx); err == nil {
+	err = s.setUpCollections(ctx)
+	if err == nil {
 		s.warnIfShardedWithoutSeqBlock(ctx)
 	}
+	if err == nil || mongox.HasCode(err, mongox.CodeUnauthorized) { // an engine goes on to run without the privileges for Setup
+		s.logIfNoPipelineUpdates(ctx)
+	}
 	return err
+}
+
+func (s *Store) logIfNoPipelineUpdates(ctx context.Context) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	mongox.LogIfNoPipelineUpdates(ctx, s.executions.Collection, s.cfg.Logger)
 }
 
 func (s *Store) setUpCollections(ctx context.Context) error {

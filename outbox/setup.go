@@ -5,12 +5,14 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
+	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
 // Setup creates the collections and their indexes. It is idempotent and safe to run from many processes at once. Call it
 // before the first Publish or Append, because concurrent transactions conflict if they have to create a collection. If many
-// deliveries already exist, Setup waits for the index builds until ctx is done.
+// deliveries already exist, Setup waits for the index builds until ctx is done. It logs an error if the server lacks updates
+// with an aggregation pipeline, which retries need.
 //
 // Returns ErrNoTransactions, and creates nothing, on a standalone server. Returns ErrInvalid if:
 //   - ctx has an open transaction;
@@ -32,8 +34,15 @@ func (s *Store) Setup(ctx context.Context) error {
 	}
 	if err == nil {
 		s.setUpNotifier(ctx)
+		s.logIfNoPipelineUpdates(ctx)
 	}
 	return wrapErr("set up", err)
+}
+
+func (s *Store) logIfNoPipelineUpdates(ctx context.Context) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	mongox.LogIfNoPipelineUpdates(ctx, s.events, s.cfg.Logger)
 }
 
 func (s *Store) createCollections(ctx context.Context) error {

@@ -40,6 +40,7 @@ var doctorChecks = []struct {
 	{"database", perQueue, checkDatabaseHasStore},
 	{"rights", perQueue, ofStores(checkPrivileges)},
 	{"majority", once, checkMajorityWrites},
+	{"pipelines", once, checkPipelineUpdates},
 	{"reads", once, routerOnly(checkLinearizableReads)},
 	{"shard-keys", perQueue, routerOnly(ofStores(checkShardKeys))},
 	{"distribution", perQueue, routerOnly(ofStores(checkDistribution))},

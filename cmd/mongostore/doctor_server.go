@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -176,6 +177,24 @@ func checkMajorityWrites(ctx context.Context, x *checkup) error {
 		return nil
 	}
 	return err
+}
+
+// checkPipelineUpdates sends a no-op update with a pipeline. If the server accepts no update at all, the check "majority" says why.
+func checkPipelineUpdates(ctx context.Context, x *checkup) error {
+	if x.isSecondary {
+		return errNotApplicable
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err := mongox.CheckPipelineUpdates(ctx, x.database.Collection(x.probedCollection()))
+	switch {
+	case errors.Is(err, mongox.ErrNoPipelineUpdates):
+		x.addFinding(severityBad, "work that fails or crashes never continues, because "+err.Error(),
+			"use MongoDB 6.0 or newer; see docs/servers.md#tested-versions")
+	case err != nil:
+		return errNotApplicable
+	}
+	return nil
 }
 
 func checkMajorityOfReplicaSet(ctx context.Context, x *checkup) error {

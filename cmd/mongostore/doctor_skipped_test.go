@@ -14,12 +14,14 @@ func TestDoctorOmitsChecksOfAbsentStore(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.setUpOutbox(t)
-	require.Equal(t, []string{"clocks", "database", "majority", "outbox-setup", "outbox-work", "process-clocks", "rights", "server", "version"},
+	require.Equal(t,
+		[]string{"clocks", "database", "majority", "outbox-setup", "outbox-work", "pipelines", "process-clocks", "rights", "server", "version"},
 		passedChecks(s.doctorReport(t, "", exitOK)))
 	s.setUpStore(t, mongostore.Config{})
 	require.NoError(t, s.coll("outbox_deliveries").Drop(t.Context()))
-	require.Equal(t, []string{"clocks", "database", "forgotten", "majority", "process-clocks", "rights", "server", "settings", "setup", "version", "work"},
-		passedChecks(s.doctorReport(t, "", exitOK)))
+	require.Equal(t, []string{
+		"clocks", "database", "forgotten", "majority", "pipelines", "process-clocks", "rights", "server", "settings", "setup", "version", "work",
+	}, passedChecks(s.doctorReport(t, "", exitOK)))
 }
 
 func TestDoctorSkipsChecksOfUnusableData(t *testing.T) {

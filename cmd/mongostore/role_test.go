@@ -47,7 +47,9 @@ func testDoctorFindsDeadDeliveries(t *testing.T, s *roleFixture) {
 	require.Contains(t, report["outbox-setup note"], "the options of collections and indexes")
 	require.Contains(t, report, "queue-work ok")
 	maps.DeleteFunc(report, func(key, _ string) bool { return strings.HasPrefix(key, queueCheckPrefix) })
-	require.Equal(t, []string{"clocks", "database", "forgotten", "majority", "process-clocks", "rights", "server", "settings", "version", "work"}, passedChecks(report))
+	require.Equal(t, []string{
+		"clocks", "database", "forgotten", "majority", "pipelines", "process-clocks", "rights", "server", "settings", "version", "work",
+	}, passedChecks(report))
 }
 
 func testDoctorFindsMissingIndexes(t *testing.T, s *roleFixture) {

@@ -35,6 +35,15 @@ func TestDoctorOnMongoDB9(t *testing.T) {
 	require.Equal(t, exitOK, r.code, r.out)
 }
 
+func TestDoctorFailsOnAServerWithoutPipelineUpdates(t *testing.T) {
+	t.Parallel()
+	server := mongotest.Standalone(t)
+	s := newFixture(t, server)
+	s.setUpStore(t, mongostore.Config{})
+	s.uri = imitate.NoPipelineUpdates(t, server.Addr(t))
+	s.requireFinding(t, "pipelines", severityBad, "refuses updates with an aggregation pipeline", "docs/servers.md#tested-versions")
+}
+
 func TestAtlasErrorsAreExplained(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)

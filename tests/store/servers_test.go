@@ -12,10 +12,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/imitate"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -45,6 +48,44 @@ func TestSetupOnMongoDB9(t *testing.T) {
 	require.NoError(t, err)
 	defer runInBackground(t, relay)()
 	require.Eventually(t, func() bool { return strings.Contains(log.String(), "missing=[due_at_partial]") }, mongotest.Timeout, 10*time.Millisecond)
+}
+
+func TestSetupLogsAServerWithoutPipelineUpdates(t *testing.T) {
+	t.Parallel()
+	server := mongotest.ReplicaSet(t)
+	setUps := map[string]func(*testing.T, *mongo.Client, string, *slog.Logger) error{
+		"Store": func(t *testing.T, client *mongo.Client, database string, log *slog.Logger) error {
+			return storetest.New(t, client, mongostore.Config{Database: database, Logger: log}).Setup(t.Context())
+		},
+		"Flow": func(t *testing.T, client *mongo.Client, database string, log *slog.Logger) error {
+			store := storetest.New(t, client, mongostore.Config{Database: database, Logger: log})
+			return storetest.NewEngine(t, store, flow.Options{}).Setup(t.Context())
+		},
+		"Outbox": func(t *testing.T, client *mongo.Client, database string, log *slog.Logger) error {
+			events, err := outbox.New(client, outbox.Config{Database: database, Logger: log})
+			require.NoError(t, err)
+			return events.Setup(t.Context())
+		},
+	}
+	for name, setUp := range setUps {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if name != "Store" {
+				mongotest.SkipIfShort(t, "creates many indexes")
+			}
+			_, database := server.Database(t)
+			for uri, wantErrors := range map[string]int{
+				imitate.NoPipelineUpdates(t, server.Addr(t)):                  1,
+				imitate.Atlas(t, server.Addr(t), imitate.OverQuota, "update"): 0,
+				server.URI(): 0,
+			} {
+				var log mongotest.LogBuffer
+				require.NoError(t, setUp(t, mongotest.Connect(t, uri), database, slog.New(slog.NewTextHandler(&log, nil))))
+				require.Equal(t, wantErrors, strings.Count(log.String(), "level=ERROR"), log.String())
+				require.Equal(t, wantErrors, strings.Count(log.String(), "refuses updates with an aggregation pipeline"))
+			}
+		})
+	}
 }
 
 func TestConnectReportsTheErrorOfAtlas(t *testing.T) {

@@ -117,3 +117,23 @@ func isWrite(m *proxy.Message) bool {
 	}
 	return m.Command == "aggregate" && proxy.IsNotifierCommand(m.Request) // the notifier publishes with an aggregate command
 }
+
+// NoPipelineUpdates imitates a server that accepts only a document as an update, as Amazon DocumentDB does.
+func NoPipelineUpdates(tb testing.TB, addr string) string {
+	tb.Helper()
+	const failedToParse = 9
+	p := proxy.New(tb, addr)
+	p.OnRequest(func(m *proxy.Message) proxy.Action {
+		isPipeline := m.Command == "findAndModify" && m.Request.Lookup("update").Type == bson.TypeArray
+		updates, _ := m.Request.Lookup("updates").ArrayOK()
+		statements, _ := updates.Values()
+		for _, statement := range statements {
+			isPipeline = isPipeline || statement.Document().Lookup("u").Type == bson.TypeArray
+		}
+		if isPipeline {
+			return proxy.Reject(failedToParse)
+		}
+		return proxy.Pass
+	})
+	return p.URI()
+}
