@@ -322,7 +322,8 @@ func TestPollOfManySubscriptionsIsOneShortPipeline(t *testing.T) {
 	handlers := shortNames(300)
 	var backlog []any
 	for i := range 3000 {
-		backlog = append(backlog, kv("_id", fmt.Sprint(i), "handler", handlers[i%100], "due_at", b.clock.Now().Add(time.Duration(i)*time.Millisecond)))
+		dueAt := b.clock.Now().Add(time.Duration(i) * time.Millisecond)
+		backlog = append(backlog, kv("_id", fmt.Sprint(i), "handler", handlers[i%100], "due_at", dueAt))
 	}
 	_, err := b.deliveries.InsertMany(t.Context(), backlog)
 	require.NoError(t, err)

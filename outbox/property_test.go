@@ -104,9 +104,12 @@ func (w *propertyWorld) report(ran time.Duration) {
 			acknowledgedOnes++
 		}
 	}
-	w.t.Logf("%s: %d deliveries claimed, %d of %d publications acknowledged, %d events and %d deliveries committed, %d processes, %d crashes, %d leases released, %d buried without a token, %d requeued, %d purged, %d counters deleted; longest lane stall %s in %d reads with %d gaps",
-		ran.Round(100*time.Millisecond), w.claims.Load(), acknowledgedOnes, len(w.h.publications), len(w.commits.events), len(w.commits.deliveries),
-		w.processes.Load(), w.crashes.Load(), w.releases.Load(), w.burials.Load(), w.requeues.Load(), w.purged.Load(), cleaned, w.heads.longestStall.Round(time.Millisecond), w.heads.reads, w.heads.readGaps)
+	w.t.Logf("%s: %d deliveries claimed, %d of %d publications acknowledged, %d events and %d deliveries committed",
+		ran.Round(100*time.Millisecond), w.claims.Load(), acknowledgedOnes, len(w.h.publications), len(w.commits.events),
+		len(w.commits.deliveries))
+	w.t.Logf("%d processes, %d crashes, %d leases released, %d buried without a token, %d requeued, %d purged, %d counters deleted",
+		w.processes.Load(), w.crashes.Load(), w.releases.Load(), w.burials.Load(), w.requeues.Load(), w.purged.Load(), cleaned)
+	w.t.Logf("longest lane stall %s in %d reads with %d gaps", w.heads.longestStall.Round(time.Millisecond), w.heads.reads, w.heads.readGaps)
 	if keyQueue := w.heads.stalledKeyQueue; keyQueue != "" {
 		w.t.Logf("history of the stalled lane:\n%s", (&checker{historySnapshot: w.h.snapshot(), commitLog: w.commits}).keyQueueHistory(keyQueue))
 	}

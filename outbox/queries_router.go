@@ -74,7 +74,9 @@ func (q *routerQueries) fillFirstWaiting(
 	return err
 }
 
-func (q *routerQueries) fillActive(ctx context.Context, from *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot) error {
+func (q *routerQueries) fillActive(
+	ctx context.Context, from *mongo.Collection, names []string, snapshots map[string]*keyQueueSnapshot,
+) error {
 	active, err := q.findActiveDeliveries(ctx, from, names)
 	for _, doc := range active {
 		addActiveDelivery(snapshots, doc)
