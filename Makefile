@@ -53,8 +53,8 @@ PARALLEL = 6
 # The number of packages that run at once. The tests are limited by the CPU, so two extra packages suffice to keep the cores busy.
 PROGRAMS = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
-# The slowest packages start first, so that none is left running alone at the end. tests/faults and tests/sharded have their own targets.
-list_packages = $$($(GO) list -e ./tests/flow ./tests/store ./outbox ./cmd/mongostore ./monitor ./... | grep -Ev '/tests/(faults|sharded)$$' | grep -E $(1))
+# The slowest packages start first, so that none is left running alone at the end. Three packages have their own targets.
+list_packages = $$($(GO) list -e ./tests/flow ./tests/store ./outbox ./cmd/mongostore ./monitor ./... | grep -Ev '/tests/(faults|ordermodel|sharded)$$' | grep -E $(1))
 OTHER_PATTERN = '/(examples|scripts|internal/testenv|tests/(compat|docs|flowmodel|interop|mutation|scripts))(/|$$)'
 QUICK_PKGS    = $(call list_packages,-v $(OTHER_PATTERN))
 OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
@@ -223,6 +223,11 @@ test/sharded/quick: ## run the part of test/sharded whose commands differ most b
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./tests/flow
 	@$(DEFER_ELECTIONS) $(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 	@$(call run_elections,sharded,-short)
+
+# One search at a time, because the largest needs 6 GB of memory.
+.PHONY: test/order
+test/order: ## check a model of the order of an outbox key's events exhaustively; needs spin and a C compiler
+	@$(TEST) order -timeout 60m -parallel 1 $(TESTFLAGS) ./tests/ordermodel
 
 .PHONY: test/otel
 test/otel: ## test the otelmongostore module
