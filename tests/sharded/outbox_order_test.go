@@ -81,14 +81,20 @@ func TestUnreplicatedCompletionAdmitsNoSuccessor(t *testing.T) {
 	}), io.EOF)
 	leased, mayRead, decided := make(chan error, 1), make(chan struct{}), make(chan string, 10)
 	var hasLease atomic.Bool
-	s := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
-		if !e.Command.Lookup("filter", "sequence", "$lt").IsZero() && !hasLease.Swap(true) {
-			leased <- nil
-			<-mayRead
-		} else if e.CommandName == "update" && hasLease.Load() {
-			wait.TrySend(decided, "given back")
-		}
-	}}))
+	s := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{
+		// The claim is held before its first read begins, because it gives a delivery back if that read is slow.
+		Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if e.CommandName == "update" && !hasLease.Swap(true) {
+				leased <- nil
+				<-mayRead
+			}
+		},
+		Started: func(_ context.Context, e *event.CommandStartedEvent) {
+			if e.CommandName == "update" && hasLease.Load() {
+				wait.TrySend(decided, "given back")
+			}
+		},
+	}))
 	claimEnded := inBackground(func() error {
 		_, err := s.Claim(patientContext(t), outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: time.Hour})
 		wait.TrySend(decided, "returned")
