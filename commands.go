@@ -7,6 +7,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
@@ -27,9 +28,13 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 	if q.Skip > 0 {
 		opts.SetSkip(int64(q.Skip))
 	}
-	cursor, err := s.executions.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
+	coll := s.executions.Collection
+	if q.IsLocal {
+		coll = coll.Clone(options.Collection().SetReadConcern(readconcern.Local()))
+	}
+	cursor, err := coll.Find(ctx, q.Filter, opts, options.Find().SetHint(q.Hint))
 	if q.Hint != nil && mongox.HasCode(err, mongox.CodeBadValue) { // the hinted index is missing, as before Setup
-		cursor, err = s.executions.Find(ctx, q.Filter, opts)
+		cursor, err = coll.Find(ctx, q.Filter, opts)
 	}
 	if err != nil {
 		return nil, err

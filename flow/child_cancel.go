@@ -68,10 +68,13 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, rea
 
 // cancelChild cancels the run with the given ID, if it is still an attached child of f's parent. Another run may have reused the ID.
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
-	err := e.cancel(ctx, q, id, "", func(r *run) error {
+	prepare := func(r *run) error {
 		link := &r.Parent
 		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
-		if !isAffected || reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
+		if !isAffected {
+			return errOtherState
+		}
+		if reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}
 		if !link.Compensates { // a child that compensates was started after the parent's cancellation
@@ -81,7 +84,8 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCa
 			return f.beforeCancel()
 		}
 		return nil
-	})
+	}
+	err := q.confirmIfEnded(ctx, id, func() error { return e.cancel(ctx, q, id, "", prepare) })
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot execute anyway
 		return nil
 	}
@@ -156,7 +160,7 @@ func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	ctx, cancel := a.WriteContext()
 	defer cancel()
 	r, f := new(run), a.view.latest().childCancellation()
-	switch err = a.runs.Load(ctx, a.initial.ID, r); {
+	switch err = a.leases.LoadCurrent(ctx, a.initial.ID, r); {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isUnfinishedIn(a.initial.Generation):
 		err = a.cancelChildren(ctx, f, parentEnded)
 	case err == nil && r.Cancel:

@@ -18,7 +18,7 @@ func (r *run) parentGeneration() generationID {
 // the parent to wake it. A parent that is executing is committed too. Otherwise it could suspend without having seen the result, and
 // nothing would wake it again.
 func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry) error {
-	var child, parent run
+	var child run
 	if err := e.runs.Load(ctx, event.ExecutionID, &child); err != nil {
 		return err
 	}
@@ -29,9 +29,7 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 	if err != nil {
 		return err
 	}
-	if err = q.runs.Load(ctx, child.ParentID, &parent); err == nil && parent.mayNeedResultOf(&child) {
-		err = q.deliverChildResult(ctx, &child, e.now())
-	}
+	err = q.confirmIfEnded(ctx, child.ParentID, func() error { return q.deliverChildResult(ctx, &child, e.now()) })
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
@@ -44,6 +42,13 @@ func (r *run) mayNeedResultOf(child *run) bool {
 }
 
 func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Time) error {
+	var parent run
+	if err := q.runs.Load(ctx, child.ParentID, &parent); err != nil {
+		return err
+	}
+	if !parent.mayNeedResultOf(child) {
+		return errOtherState
+	}
 	cp := child.resultForParent(runformat.ChildCall(child.ID, child.Parent.Resumes), now)
 	if _, err := q.checkpoints.Insert(ctx, child.parentGeneration(), cp); err != nil {
 		return err
@@ -51,7 +56,7 @@ func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Tim
 	return q.parentWakes.share(ctx, child.parentGeneration(), func() error {
 		return q.update(ctx, child.ParentID, func(parent *run, ch *mongostore.Changes) error {
 			if !parent.isUnfinishedIn(child.Parent.Generation) {
-				return errUnchanged
+				return errOtherState
 			}
 			parent.forceWake(ch)
 			return nil

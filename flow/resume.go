@@ -187,8 +187,13 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		return nil, err
 	}
 	var calls []stepOrChildRef
-	err = q.update(ctx, call.Child, func(r *run, ch *mongostore.Changes) error {
-		if child, calls = r, nil; !parentRun.hasStarted(r) || r.Parent.Resumes >= resumes {
+	reopen := func(r *run, ch *mongostore.Changes) error {
+		child = r
+		calls = nil
+		if !parentRun.hasStarted(r) {
+			return errOtherState
+		}
+		if r.Parent.Resumes >= resumes {
 			return errUnchanged
 		}
 		r.Parent.Generation = parentRun.Generation // Rewind may have replaced the generation that started the child
@@ -203,11 +208,12 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		}
 		r.reopen(ch, e.now())
 		return q.ackAllEntries(ctx, r.ID, ch) // remove the event that reports the old failure to the parent, if it is still pending
-	})
-	switch err = ignoreErrUnchanged(err); {
-	case errors.Is(err, mongostore.ErrNotFound), err == nil && !parentRun.hasStarted(child):
+	}
+	err = q.confirmIfEnded(ctx, call.Child, func() error { return q.update(ctx, call.Child, reopen) })
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound), errors.Is(err, errOtherState):
 		return nil, nil
-	case err != nil:
+	case ignoreErrUnchanged(err) != nil:
 		return nil, err
 	}
 	e.resumeChildren(ctx, child, calls)

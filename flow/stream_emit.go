@@ -122,7 +122,7 @@ func (a *activation) CommitOrigin(ctx context.Context) error {
 func (a *activation) commitOriginAfterStop(ctx context.Context) error {
 	for {
 		var r run
-		err := a.runs.Load(ctx, a.initial.ID, &r)
+		err := a.leases.LoadCurrent(ctx, a.initial.ID, &r)
 		if errors.Is(err, mongostore.ErrNotFound) || err == nil && r.Generation != a.initial.Generation {
 			return runlog.ErrRunEnded
 		}

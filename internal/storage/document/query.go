@@ -17,6 +17,8 @@ type Query struct {
 	Hint   any // key pattern of the index to use, if it exists; nil lets the planner choose
 	Skip   int
 	Limit  int // 0 means no limit
+
+	IsLocal bool // use the read concern local, with which a new primary cannot miss an acknowledged write; polls ignore this
 }
 
 // WithFields returns q with another projection, or unchanged if fields is nil.
