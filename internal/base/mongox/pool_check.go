@@ -15,11 +15,10 @@ import (
 // with rounds of pings. The driver closes the connection of each ping that is cancelled without a reply.
 
 const (
-	// minPingsPerRound is the size of the first round. A single ping would miss the dead connections of
-	// other routers, and those below a live one in the driver's stack.
-	minPingsPerRound = 8
-	maxPingsPerRound = 64
-	// maxCheckRounds divides the timeout of a command among the rounds, so by default a ping has a second.
+	// pingsPerRound is more than one, because a single ping would miss the dead connections of other routers, and those below a
+	// live one in the driver's stack.
+	pingsPerRound = 16
+	// maxCheckRounds divides the timeout of a command among the rounds, so by default a round has a second.
 	maxCheckRounds = 10
 )
 
@@ -38,7 +37,7 @@ func (p *Pool) WithOpTimeout(ctx context.Context, d time.Duration) (context.Cont
 	return ctx, func() {
 		deadline, _ := ctx.Deadline()
 		took := time.Since(began)
-		if took >= d/maxCheckRounds && isNearlyAll(took, deadline.Sub(began)) { // a deadline shorter than a ping's proves nothing
+		if took >= d/maxCheckRounds && isNearlyAll(took, deadline.Sub(began)) { // a deadline shorter than a round proves nothing
 			p.startConnectionCheck(d)
 		}
 		cancel()
@@ -60,7 +59,7 @@ func (p *Pool) startConnectionCheck(opTimeout time.Duration) {
 	s.ended = make(chan struct{})
 	go func() {
 		defer cancel()
-		checkConnections(ctx, client, opTimeout/maxCheckRounds)
+		checkConnections(ctx, client, opTimeout)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if ctx.Err() == nil {
@@ -90,38 +89,42 @@ func (p *Pool) StopConnectionCheck(ctx context.Context) error {
 	}
 }
 
-// checkConnections sends rounds of pings for as long as they find dead connections. A round has twice as many pings as the one
-// before has found, so that the occasional late reply of a slow server does not enlarge it.
-func checkConnections(ctx context.Context, client *mongo.Client, pingTimeout time.Duration) {
-	pings := minPingsPerRound
+// checkConnections begins a round of pings every tenth of opTimeout, until a round is answered in time. A ping holds its dead
+// connection, so neither the next round nor a caller gets that connection.
+//
+// A late reply, or a ping that gets no connection, also ends the rounds. The server is then slow or overloaded, and must be
+// spared further pings.
+func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.Duration) {
+	interval := opTimeout / maxCheckRounds
+	var isOverloaded atomic.Bool
+	var pings sync.WaitGroup
+	defer pings.Wait()
 	for range maxCheckRounds {
-		closed, hasIdle := closeSilentConnections(ctx, client, pings, pingTimeout)
-		if closed == 0 || !hasIdle || ctx.Err() != nil {
+		round, endRound := context.WithTimeout(ctx, interval)
+		var ended atomic.Int64
+		for range pingsPerRound {
+			pings.Go(func() {
+				err := ping(ctx, client, opTimeout/2)
+				if IsNotSent(err) || err == nil && round.Err() != nil {
+					isOverloaded.Store(true)
+				}
+				if ended.Add(1) == pingsPerRound {
+					endRound()
+				}
+			})
+		}
+		<-round.Done()
+		endRound()
+		if ended.Load() == pingsPerRound || isOverloaded.Load() || ctx.Err() != nil {
 			return
 		}
-		pings = min(max(2*closed, minPingsPerRound), maxPingsPerRound)
 	}
 }
 
-// closeSilentConnections sends concurrent pings, and returns how many got no reply. hasIdle is false if a ping got no connection,
-// as in an overload or an outage. The pool then has no idle connection that could be dead.
-func closeSilentConnections(ctx context.Context, client *mongo.Client, pings int, timeout time.Duration) (closed int, hasIdle bool) {
-	// After a deadline, unlike a cancellation, the driver would go on waiting for the reply in the background.
-	ctx, cancel := context.WithCancel(ctx)
+// ping is cancelled after timeout, which closes its connection. After a deadline, the driver would go on waiting for the reply.
+func ping(ctx context.Context, client *mongo.Client, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*timeout) // any deadline keeps the driver from applying the client's Timeout
 	defer cancel()
 	defer time.AfterFunc(timeout, cancel).Stop()
-	var silent, notSent atomic.Int64
-	var calls sync.WaitGroup
-	for range pings {
-		calls.Go(func() {
-			err := client.Ping(ctx, readpref.Primary())
-			if IsNotSent(err) {
-				notSent.Add(1)
-			} else if err != nil && ctx.Err() != nil {
-				silent.Add(1)
-			}
-		})
-	}
-	calls.Wait()
-	return int(silent.Load()), notSent.Load() == 0
+	return client.Ping(ctx, readpref.Primary())
 }

@@ -15,24 +15,21 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// checkedClient is a client behind a proxy, which counts the connections that its commands ask for, and those that it closes.
+// checkedClient is a client behind a proxy, which counts the connections that it closes.
 type checkedClient struct {
 	*mongo.Client
-	pool              *mongox.Pool
-	checkouts, closed atomic.Int64
+	pool   *mongox.Pool
+	closed atomic.Int64
 }
 
-func newCheckedClient(t *testing.T, proxy *mongotest.Proxy, poolSize uint64) *checkedClient {
+func newCheckedClient(t *testing.T, proxy *mongotest.Proxy, poolSize uint64, opts ...*options.ClientOptions) *checkedClient {
 	c := &checkedClient{}
 	monitor := &event.PoolMonitor{Event: func(e *event.PoolEvent) {
-		switch e.Type {
-		case event.ConnectionCheckOutStarted:
-			c.checkouts.Add(1)
-		case event.ConnectionClosed:
+		if e.Type == event.ConnectionClosed {
 			c.closed.Add(1)
 		}
 	}}
-	c.Client = mongotest.Connect(t, proxy.URI(), options.Client().SetPoolMonitor(monitor).SetMaxPoolSize(poolSize))
+	c.Client = mongotest.Connect(t, proxy.URI(), append(opts, options.Client().SetPoolMonitor(monitor).SetMaxPoolSize(poolSize))...)
 	c.pool = mongox.PoolOf(c.Client)
 	t.Cleanup(func() { require.NoError(t, c.pool.StopConnectionCheck(context.Background())) })
 	return c
@@ -72,6 +69,16 @@ func TestConnectionCheckReachesDeadConnectionsBelowALiveOne(t *testing.T) {
 	require.Eventually(t, func() bool { return c.closed.Load() >= 20 }, mongotest.Timeout, 10*time.Millisecond)
 }
 
+func TestConnectionCheckIgnoresAShortTimeoutOfTheClient(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	nat := mongotest.NewNAT(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, nat.Proxies[0], 100, options.Client().SetTimeout(900*time.Millisecond))
+	nat.Forget(t, c.Client, 40)
+	c.timeOut(t, 10*time.Second)
+	require.Eventually(t, func() bool { return c.closed.Load() >= 40 }, mongotest.Timeout, 10*time.Millisecond)
+}
+
 // All connections are busy, and 50 commands time out.
 func TestConnectionCheckUnderOverloadSendsNoPing(t *testing.T) {
 	t.Parallel()
@@ -83,25 +90,43 @@ func TestConnectionCheckUnderOverloadSendsNoPing(t *testing.T) {
 		go func() { _, _ = c.ListDatabaseNames(t.Context(), map[string]any{}) }()
 	}
 	require.Eventually(t, func() bool { return proxy.Seen("listDatabases") == 2 }, mongotest.Timeout, 10*time.Millisecond)
-	before, pingsBefore := c.checkouts.Load(), proxy.Seen("ping")
+	before := proxy.Seen("ping")
 
 	mongotest.Concurrently(50, func(int) { c.timeOut(t, 10*time.Second) })
 	c.pool.AwaitConnectionCheck()
 
-	require.EqualValues(t, 8, c.checkouts.Load()-before, "one round waits for connections")
-	require.Equal(t, pingsBefore, proxy.Seen("ping"))
+	require.Equal(t, before, proxy.Seen("ping"))
 	require.Zero(t, c.closed.Load())
 }
 
-func TestConnectionCheckOfASlowServerIsOneRoundPerTimeout(t *testing.T) {
+// Each reply comes just after the next round has begun.
+func TestConnectionCheckOfASlowServerClosesNothing(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for slow replies")
+	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, proxy, 100)
+	proxy.ShowHousekeeping(true)
+	proxy.OnReply(mongotest.Always(mongotest.Delay(3100*time.Millisecond), "ping"))
+	before := proxy.Seen("ping")
+
+	for range 3 {
+		c.pool.StartConnectionCheck(30 * time.Second)
+		c.pool.AwaitConnectionCheck()
+	}
+
+	require.Equal(t, 2*16, proxy.Seen("ping")-before)
+	require.Zero(t, c.closed.Load())
+}
+
+func TestConnectionCheckOfAHealthyPoolIsOneRound(t *testing.T) {
 	t.Parallel()
 	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
 	c := newCheckedClient(t, proxy, 100)
 	before := proxy.Seen("ping")
-	for range 3 {
-		c.pool.StartConnectionCheck(time.Hour)
-		c.pool.AwaitConnectionCheck()
-	}
-	require.Equal(t, 8, proxy.Seen("ping")-before)
+
+	c.pool.StartConnectionCheck(time.Hour)
+	c.pool.AwaitConnectionCheck()
+
+	require.Equal(t, 16, proxy.Seen("ping")-before)
 	require.Zero(t, c.closed.Load())
 }
