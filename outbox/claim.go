@@ -199,11 +199,13 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 		return p, err
 	}
 	token := newLeaseToken(now)
-	leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
+	numLeased, leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
 	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr)
-	if err != nil && !mongox.IsNotSent(leaseErr) {
+	missedOwnLease := int(numLeased) > len(candidates)-p.numLostToOtherClaims // a new primary's majority read was stale
+	if missedOwnLease || err != nil && !mongox.IsNotSent(leaseErr) {
 		c.releaseUnreturnedLeases(ctx, candidates, now, token)
+		p.isLastPage = false
 	}
 	return p, err
 }
@@ -279,8 +281,10 @@ func blockDeliveriesWithoutEvent(leased, blocked []leasedDelivery, events map[st
 }
 
 // leaseSelectedDeliveries leases the given deliveries. Those with an expired lease get a separate write, because that
-// write can block: a crashed worker may have left a transaction open that locks their documents.
-func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates []storedDelivery, now time.Time, token string) error {
+// write can block: a crashed worker may have left a transaction open that locks their documents. numLeased counts the others.
+func (c *claimOperation) leaseSelectedDeliveries(
+	ctx context.Context, candidates []storedDelivery, now time.Time, token string,
+) (numLeased int64, err error) {
 	var fresh, expired []deliveryRef
 	for _, d := range candidates {
 		if d.status == statusProcessing {
@@ -292,19 +296,20 @@ func (c *claimOperation) leaseSelectedDeliveries(ctx context.Context, candidates
 	if len(expired) == 0 {
 		return c.leaseIfDue(ctx, fresh, now, token)
 	}
-	awaitFresh := wait.StartAsync(func() (struct{}, error) { return struct{}{}, c.leaseIfDue(ctx, fresh, now, token) })
+	awaitFresh := wait.StartAsync(func() (int64, error) { return c.leaseIfDue(ctx, fresh, now, token) })
 	takeoverErr := c.takeOverExpiredLeases(ctx, expired, now, token)
-	_, err := awaitFresh()
-	return cmp.Or(err, takeoverErr)
+	numLeased, err = awaitFresh()
+	return numLeased, cmp.Or(err, takeoverErr)
 }
 
 // leaseIfDue leases the given deliveries, except those that another claim has leased or finished meanwhile.
 // It applies precedingUpdates before the lease write.
-func (c *claimOperation) leaseIfDue(ctx context.Context, refs []deliveryRef, now time.Time, token string, precedingUpdates ...mongo.WriteModel) error {
+func (c *claimOperation) leaseIfDue(
+	ctx context.Context, refs []deliveryRef, now time.Time, token string, precedingUpdates ...mongo.WriteModel,
+) (matched int64, err error) {
 	until := c.now().Add(c.opts.LeaseFor).Truncate(time.Millisecond)
-	_, err := c.updateDeliveriesInSteps(ctx, precedingUpdates, c.updateEach(refs, kv("due_at", kv("$lte", now)),
+	return c.updateDeliveriesInSteps(ctx, precedingUpdates, c.updateEach(refs, kv("due_at", kv("$lte", now)),
 		kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))))
-	return err
 }
 
 // leasedDelivery is a delivery that the current claim has leased but not yet returned.

@@ -99,6 +99,24 @@ var routerOrderTests = tests{
 	},
 }
 
+// A claim that took its own lease for another claim's would block the key until that lease expired.
+func TestClaimWhoseLeaseANewPrimaryDoesNotShowYetReturnsTheDelivery(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "is a variant")
+	b := newBundle(t)
+	b.append(t, msgs("e", "k", 1)...)
+	stale := mongotest.NewStaleReads(t, b.client)
+	claim := b.newSteppedClaim(t)
+	claim.runUntil(readsWaiting)
+	stale.FailOver()
+	claim.setHook(stale.Serve)
+
+	claim.finish()
+
+	require.Equal(t, []string{"h:e-0"}, idsOf(claim.claimed))
+	require.Equal(t, 1, claim.claimed[0].Attempt)
+}
+
 // requireDeadLetterDoesNotVouch lets deadLetter finish e-2, or make a claim finish it, while e-1 is unfinished.
 func requireDeadLetterDoesNotVouch(t *testing.T, b *bundle, deadLetter func()) {
 	b.append(t, msgs("e", "k", 4)...)

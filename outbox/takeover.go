@@ -30,7 +30,7 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, refs []deliv
 	began := time.Now()
 	short, cancel := context.WithTimeout(ctx, c.leaseTakeoverTimeout)
 	defer cancel()
-	err := c.leaseIfDue(short, refs, now, token, c.buildUpdatesToMarkStuck(refs, now)...)
+	_, err := c.leaseIfDue(short, refs, now, token, c.buildUpdatesToMarkStuck(refs, now)...)
 	if ctx.Err() != nil || mongox.IsOverloaded(err) || !isOutcomeUnknown(err) && !mongox.IsNotSent(err) {
 		return err
 	}
@@ -39,7 +39,7 @@ func (c *claimOperation) takeOverExpiredLeases(ctx context.Context, refs []deliv
 	// block on those.
 	found, probeErr := c.findLockedDeliveries(ctx, slices.Concat(refs, c.expiredLeasesOverClaimSize))
 	unlocked := slices.DeleteFunc(slices.Clone(refs), func(ref deliveryRef) bool { return !found.unlockedIDs[ref.id] })
-	err = c.leaseIfDue(ctx, unlocked, now, token, c.buildUpdatesToMarkStuck(unlocked, now)...)
+	_, err = c.leaseIfDue(ctx, unlocked, now, token, c.buildUpdatesToMarkStuck(unlocked, now)...)
 	// Pause for at least twice as long as this check took, so that claims on a slow server do not spend most of their time on
 	// such checks.
 	c.lockedDeliveries.recordLocked(found.lockedIDs, max(lockedDeliveryRetryDelay, 2*time.Since(began)))
