@@ -38,7 +38,7 @@ func (st *activeRunner[T]) renewInterval() time.Duration {
 	return max(st.cfg.LeaseFor/4, time.Millisecond)
 }
 
-// renewalPrecision is how late a renewal, or the retry of a failed one, may be sent.
+// renewalPrecision is how early a renewal may be sent to share a command, and how soon a failed one is retried.
 func (st *activeRunner[T]) renewalPrecision() time.Duration {
 	return min(st.renewInterval()/8, 250*time.Millisecond)
 }
@@ -76,7 +76,7 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
 		}
-		if next = earlierTime(next, h.renewAt); h.renewAt.Sub(now) <= st.renewInterval()/8 {
+		if next = earlierTime(next, h.renewAt); h.renewAt.Sub(now) <= st.renewalPrecision() {
 			leases = append(leases, l)
 		}
 	}

@@ -125,3 +125,20 @@ func TestABlockedRenewalDoesNotDelayThatOfAnotherJob(t *testing.T) {
 		require.NoError(t, src.copyOf(other[0]).cause)
 	})
 }
+
+// A renewal that came a second early, to share a command, would conflict with a transaction of 7 s.
+func TestOnlyLeasesOfNearlyTheSameAgeShareARenewal(t *testing.T) {
+	t.Parallel()
+	for later, renewals := range map[time.Duration]int64{200 * ms: 1, 500 * ms: 2} {
+		simulate(t, 0, func(t *testing.T, src *fakeSource) {
+			r := src.newRunner(runner.Config{})
+			src.add(1, fakeJob{duration: 9 * time.Second})
+			time.AfterFunc(later, func() {
+				src.add(1, fakeJob{duration: 9 * time.Second})
+				r.WakeDrain()
+			})
+			require.NoError(t, r.Drain(t.Context()))
+			require.Equal(t, renewals, src.renewals.Load())
+		})
+	}
+}
