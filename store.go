@@ -163,7 +163,19 @@ func (s *Store) Close(ctx context.Context) error {
 	if !s.ownsClient {
 		return nil
 	}
-	return wrapDriverError("close", "", s.client.Disconnect(ctx))
+	return wrapDriverError("close", "", s.disconnect(ctx))
+}
+
+// disconnect limits the driver's last command, which could wait forever on a dead connection. It cancels that command instead of
+// setting a deadline, with which the driver would also wait for the connections that are in use.
+func (s *Store) disconnect(ctx context.Context) error {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
+		return s.client.Disconnect(ctx)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer time.AfterFunc(s.cfg.OpTimeout, cancel).Stop()
+	return s.client.Disconnect(ctx)
 }
 
 // withOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.

@@ -193,3 +193,22 @@ func TestCloseEndsTheSearchForDeadConnections(t *testing.T) {
 
 	require.Zero(t, inUse.Load(), "a ping still has a connection")
 }
+
+// The driver ends its sessions before it disconnects, and would wait for that reply without a limit.
+func TestCloseDoesNotWaitForeverOnADeadConnection(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a timeout")
+	server := mongotest.AnyServer(t)
+	_, database := server.Database(t)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	store, err := mongostore.Connect(t.Context(), proxy.URI(), mongostore.Config{Database: database, OpTimeout: 2 * time.Second})
+	require.NoError(t, err)
+	proxy.ShowHousekeeping(true)
+	proxy.OnRequest(mongotest.Always(mongotest.Drop, "endSessions"))
+	closed := make(chan error, 1)
+
+	go func() { closed <- store.Close(t.Context()) }()
+
+	require.NoError(t, mongotest.Receive(t, closed))
+	require.Positive(t, proxy.Seen("endSessions"))
+}
