@@ -57,7 +57,10 @@ var doctorChecks = []struct {
 	{"queues", once, noteUncheckedQueues},
 }
 
-const readRoleAdvice = "connect as a user with the read role on the database"
+const (
+	readRoleAdvice  = "connect as a user with the read role on the database"
+	writeRoleAdvice = "connect as a user who may write to the stores"
+)
 
 // errNotApplicable leaves a check out of the report.
 var errNotApplicable = errors.New("the check does not apply")

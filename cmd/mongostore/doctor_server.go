@@ -173,7 +173,7 @@ func checkMajorityWrites(ctx context.Context, x *checkup) error {
 	}
 	err := check(ctx, x)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) {
-		x.skipCheck(x.toExitError(err).problem, "connect as a user who may write to the stores")
+		x.skipCheck(x.toExitError(err).problem, writeRoleAdvice)
 		return nil
 	}
 	return err
@@ -190,7 +190,9 @@ func checkPipelineUpdates(ctx context.Context, x *checkup) error {
 	switch {
 	case errors.Is(err, mongox.ErrNoPipelineUpdates):
 		x.addFinding(severityBad, "work that fails or crashes never continues, because "+err.Error(),
-			"use MongoDB 6.0 or newer; see docs/servers.md#tested-versions")
+			mongox.UseMongoDB+"; see docs/servers.md#tested-versions")
+	case mongox.HasCode(err, mongox.CodeUnauthorized):
+		x.skipCheck(x.toExitError(err).problem, writeRoleAdvice)
 	case err != nil:
 		return errNotApplicable
 	}

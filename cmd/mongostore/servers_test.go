@@ -44,6 +44,17 @@ func TestDoctorFailsOnAServerWithoutPipelineUpdates(t *testing.T) {
 	s.requireFinding(t, "pipelines", severityBad, "refuses updates with an aggregation pipeline", "docs/servers.md#tested-versions")
 }
 
+func TestSetupWarnsOfAServerWithoutPipelineUpdates(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "creates many indexes")
+	server := mongotest.Standalone(t)
+	s := newFixture(t, server)
+	s.uri = imitate.NoPipelineUpdates(t, server.Addr(t))
+	r := s.run(t, "setup", "-yes")
+	require.Equal(t, exitOK, r.code, r.err)
+	require.Contains(t, r.err, "refuses updates with an aggregation pipeline")
+}
+
 func TestAtlasErrorsAreExplained(t *testing.T) {
 	t.Parallel()
 	server := mongotest.Standalone(t)

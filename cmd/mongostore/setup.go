@@ -110,8 +110,21 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 			if errors.Is(err, mongostore.ErrInvalid) {
 				return &exitError{exitProblemFound, err.Error(), ""}
 			}
+			if err == nil {
+				a.warnIfNoPipelineUpdates(ctx, plan.collections[0].name)
+			}
 			return err
 		})
+	}
+}
+
+// warnIfNoPipelineUpdates repeats the check that Setup only logs.
+func (a *app) warnIfNoPipelineUpdates(ctx context.Context, collection string) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	err := mongox.CheckPipelineUpdates(ctx, a.client.Database(a.dbName).Collection(collection))
+	if errors.Is(err, mongox.ErrNoPipelineUpdates) {
+		a.logf("work that fails or crashes will never continue, because %s; %s", mongox.ErrNoPipelineUpdates, mongox.UseMongoDB)
 	}
 }
 

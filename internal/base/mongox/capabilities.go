@@ -17,6 +17,9 @@ import (
 // ErrNoPipelineUpdates means that the server accepts updates, but none with an aggregation pipeline.
 var ErrNoPipelineUpdates = errors.New("the server refuses updates with an aggregation pipeline")
 
+// UseMongoDB is the remedy for ErrNoPipelineUpdates.
+const UseMongoDB = "use MongoDB itself, version 6.0 or later, instead of a compatible server such as Amazon DocumentDB"
+
 // CheckPipelineUpdates sends an update with a pipeline that matches nothing. It returns ErrNoPipelineUpdates if the server
 // rejects that update but accepts a plain one. Any other error, such as a missing privilege, leaves the question open.
 func CheckPipelineUpdates(ctx context.Context, coll *mongo.Collection) error {
@@ -36,7 +39,7 @@ func CheckPipelineUpdates(ctx context.Context, coll *mongo.Collection) error {
 // otherwise show only after a failure or a crash.
 func LogIfNoPipelineUpdates(ctx context.Context, coll *mongo.Collection, log *slog.Logger) {
 	if err := CheckPipelineUpdates(ctx, coll); errors.Is(err, ErrNoPipelineUpdates) {
-		log.Error("mongostore: this server is not supported, and work that fails or crashes will never continue; use MongoDB 6.0 or newer",
+		log.Error("mongostore: this server is not supported, and work that fails or crashes will never continue; "+UseMongoDB,
 			"collection", coll.Name(), "error", err)
 	}
 }
