@@ -108,7 +108,7 @@ end:
 	:: CHANGE(IS_NEXT && phase == HEALTHY, PREPARED, "event %d is committed on other shards only\n")
 #endif
 	/* Append, Complete, Requeue and the repair can make a delivery pending too early. Here that can happen at any time. */
-	:: CHANGE(STATUS(primary[e]) == WAITING, PENDING, "event %d becomes pending\n")
+	:: CHANGE(STATUS(primary[e]) == WAITING, PENDING, "event %d becomes pending, perhaps too early\n")
 	/* Bury without a token takes a lease, and then finishes the delivery. A malformed delivery gets both writes at once. */
 	:: CHANGE(IS_LEASABLE(primary[e]) && MAY_SET(OUT_OF_TURN), LEASED | OUT_OF_TURN, "Bury leases event %d\n")
 	:: CHANGE(IS_HELD(primary[e], NOBODY) && primary[e] & OUT_OF_TURN, FINISHED, "Bury finishes event %d\n")
@@ -184,12 +184,12 @@ inline checkWaiting() {
 }
 
 inline checkActiveLocally() {
-	printf("claimer %d reads the active deliveries locally\n", me)
+	printf("claimer %d reads the pending and processing deliveries locally\n", me)
 	EACH_EVENT { isBlocked = isBlocked || i < own && IS_ACTIVE(primary[i]) }
 }
 
 inline checkActive() {
-	printf("claimer %d reads the active deliveries\n", me)
+	printf("claimer %d reads the pending and processing deliveries\n", me)
 	isExcluded = !IS_HELD(SEEN(own), me)
 	EACH_EVENT {
 		isBlocked = isBlocked || i < own && IS_ACTIVE(SEEN(i))
@@ -232,14 +232,22 @@ inline endClaim() {
 }
 
 inline admit() {
-	printf("claimer %d admits event %d\n", me, own + 1)
+	printf("claimer %d passes the order check for event %d\n", me, own + 1)
+	EACH_EVENT { if :: outstanding[me] >> i & 1 -> printf("VIOLATION: event %d is unfinished\n", i + 1) :: else fi }
 	assert(outstanding[me] == 0)
-	for (c : 1 .. CLAIMERS) { assert(!(step[c] == HANDLING && IS_HELD(primary[leased[c]], c) && IS_HELD(primary[own], me))) }
+	for (c : 1 .. CLAIMERS) {
+		if
+		:: step[c] == HANDLING && IS_HELD(primary[leased[c]], c) && IS_HELD(primary[own], me) ->
+			printf("VIOLATION: claimer %d is handling event %d\n", c, leased[c] + 1)
+			assert(false)
+		:: else
+		fi
+	}
 	step[me] = HANDLING
 }
 
 inline giveBack() {
-	printf("claimer %d gives event %d back\n", me, own + 1)
+	printf("claimer %d puts event %d back\n", me, own + 1)
 	outstanding[me] = 0
 	write(own, PENDING)
 	expireLease()

@@ -63,6 +63,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 			t.Parallel()
 			_, counterexample := search(t, c.scope, "-DWITHOUT_"+c.rule)
 			require.Contains(t, counterexample, c.cause)
+			require.Contains(t, counterexample, "VIOLATION")
 			t.Logf("counterexample:\n%s", counterexample)
 		})
 	}
