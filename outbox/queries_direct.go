@@ -117,7 +117,7 @@ func (q directQueries) readMaxSequenceByKey(ctx context.Context, keys []string) 
 }
 
 // readEarliestDue reads one index key per handler. Its pipeline must not grow with the number of handlers, because Atlas Free
-// and Flex allow only 50 stages.
+// and Flex allow only 50 stages. If a malformed delivery has ever made the index multikey, the server reads all due keys instead.
 func (q directQueries) readEarliestDue(ctx context.Context, _ *poller, handlers []string, until time.Time) (all []bson.Raw, err error) {
 	for _, chunk := range splitIntoCommandBatches(handlers) {
 		docs, err := q.aggregate(ctx, q.deliveries, bson.A{
