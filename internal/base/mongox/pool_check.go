@@ -12,15 +12,17 @@ import (
 
 // A NAT can forget all idle connections of a pool at once. The driver closes such a connection only when a command on it
 // times out, so each one would cost a timeout. After the first timeout, a Pool therefore checks the client's idle connections
-// with rounds of pings. The driver closes the connection of each ping that is cancelled without a reply.
+// with rounds of pings. The driver closes the connection of each ping that times out.
 
 const (
 	// pingsPerRound is more than one, because a single ping would miss the dead connections of other routers, and those below a
 	// live one in the driver's stack.
 	pingsPerRound = 16
-	// maxCheckRounds divides the timeout of a command among the rounds, so by default a round has a second.
-	maxCheckRounds = 10
+	// maxCheckRounds suffices for the driver's default pool of 100 connections.
+	maxCheckRounds = 7
 )
+
+func roundDuration(opTimeout time.Duration) time.Duration { return opTimeout / 10 }
 
 // connectionCheck runs at most one check at a time.
 type connectionCheck struct {
@@ -37,7 +39,7 @@ func (p *Pool) WithOpTimeout(ctx context.Context, d time.Duration) (context.Cont
 	return ctx, func() {
 		deadline, _ := ctx.Deadline()
 		took := time.Since(began)
-		if took >= d/maxCheckRounds && isNearlyAll(took, deadline.Sub(began)) { // a deadline shorter than a round proves nothing
+		if took >= roundDuration(d) && isNearlyAll(took, deadline.Sub(began)) { // a deadline shorter than a round proves nothing
 			p.startConnectionCheck(d)
 		}
 		cancel()
@@ -89,24 +91,23 @@ func (p *Pool) StopConnectionCheck(ctx context.Context) error {
 	}
 }
 
-// checkConnections begins a round of pings every tenth of opTimeout, until a round is answered in time. A ping holds its dead
-// connection, so neither the next round nor a caller gets that connection.
+// checkConnections sends rounds of pings until a round is answered in time. A ping holds its dead connection until it times out, so
+// neither the next round nor a caller gets that connection. It has the timeout of any command, so that a slow server loses no connection.
 //
-// A late reply, or a ping that gets no connection, also ends the rounds. The server is then slow or overloaded, and must be
-// spared further pings.
+// A late reply also ends the rounds. The server is then slow or the pool is busy, and more pings would add to the load.
 func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.Duration) {
-	interval := opTimeout / maxCheckRounds
-	var isOverloaded atomic.Bool
+	var hasLateReply atomic.Bool
 	var pings sync.WaitGroup
 	defer pings.Wait()
 	for range maxCheckRounds {
-		round, endRound := context.WithTimeout(ctx, interval)
+		round, endRound := context.WithTimeout(ctx, roundDuration(opTimeout))
 		var ended atomic.Int64
 		for range pingsPerRound {
 			pings.Go(func() {
-				err := ping(ctx, client, opTimeout/2)
-				if IsNotSent(err) || err == nil && round.Err() != nil {
-					isOverloaded.Store(true)
+				ctx, cancel := context.WithTimeout(ctx, opTimeout)
+				defer cancel()
+				if client.Ping(ctx, readpref.Primary()) == nil && round.Err() != nil {
+					hasLateReply.Store(true)
 				}
 				if ended.Add(1) == pingsPerRound {
 					endRound()
@@ -115,16 +116,8 @@ func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.
 		}
 		<-round.Done()
 		endRound()
-		if ended.Load() == pingsPerRound || isOverloaded.Load() || ctx.Err() != nil {
+		if ended.Load() == pingsPerRound || hasLateReply.Load() || ctx.Err() != nil {
 			return
 		}
 	}
-}
-
-// ping is cancelled after timeout, which closes its connection. After a deadline, the driver would go on waiting for the reply.
-func ping(ctx context.Context, client *mongo.Client, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*timeout) // any deadline keeps the driver from applying the client's Timeout
-	defer cancel()
-	defer time.AfterFunc(timeout, cancel).Stop()
-	return client.Ping(ctx, readpref.Primary())
 }

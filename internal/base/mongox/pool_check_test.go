@@ -15,17 +15,20 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// checkedClient is a client behind a proxy, which counts the connections that it closes.
+// checkedClient is a client behind a proxy, which counts the connections that its commands ask for, and those that it closes.
 type checkedClient struct {
 	*mongo.Client
-	pool   *mongox.Pool
-	closed atomic.Int64
+	pool              *mongox.Pool
+	checkouts, closed atomic.Int64
 }
 
 func newCheckedClient(t *testing.T, proxy *mongotest.Proxy, poolSize uint64, opts ...*options.ClientOptions) *checkedClient {
 	c := &checkedClient{}
 	monitor := &event.PoolMonitor{Event: func(e *event.PoolEvent) {
-		if e.Type == event.ConnectionClosed {
+		switch e.Type {
+		case event.ConnectionCheckOutStarted:
+			c.checkouts.Add(1)
+		case event.ConnectionClosed:
 			c.closed.Add(1)
 		}
 	}}
@@ -90,11 +93,12 @@ func TestConnectionCheckUnderOverloadSendsNoPing(t *testing.T) {
 		go func() { _, _ = c.ListDatabaseNames(t.Context(), map[string]any{}) }()
 	}
 	require.Eventually(t, func() bool { return proxy.Seen("listDatabases") == 2 }, mongotest.Timeout, 10*time.Millisecond)
-	before := proxy.Seen("ping")
+	before, checkoutsBefore := proxy.Seen("ping"), c.checkouts.Load()
 
 	mongotest.Concurrently(50, func(int) { c.timeOut(t, 10*time.Second) })
 	c.pool.AwaitConnectionCheck()
 
+	require.EqualValues(t, 7*16, c.checkouts.Load()-checkoutsBefore, "one check waits for connections")
 	require.Equal(t, before, proxy.Seen("ping"))
 	require.Zero(t, c.closed.Load())
 }
@@ -115,6 +119,20 @@ func TestConnectionCheckOfASlowServerClosesNothing(t *testing.T) {
 	}
 
 	require.Equal(t, 2*16, proxy.Seen("ping")-before)
+	require.Zero(t, c.closed.Load())
+}
+
+func TestConnectionCheckOfAVerySlowServerClosesNothing(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for slow replies")
+	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, proxy, 200)
+	proxy.ShowHousekeeping(true)
+	proxy.OnReply(mongotest.Always(mongotest.Delay(6*time.Second), "ping"))
+
+	c.pool.StartConnectionCheck(10 * time.Second)
+	c.pool.AwaitConnectionCheck()
+
 	require.Zero(t, c.closed.Load())
 }
 
