@@ -70,11 +70,10 @@ func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, rea
 func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCancellation, reason cancelReason) error {
 	prepare := func(r *run) error {
 		link := &r.Parent
-		isAffected := r.ParentID == f.ParentID && link.Generation == f.Generation && link.Attached && !runformat.IsFinished(r.Status)
-		if !isAffected {
+		if r.ParentID != f.ParentID || link.Generation != f.Generation || runformat.IsFinished(r.Status) {
 			return errOtherState
 		}
-		if reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
+		if !link.Attached || reason == parentEnded && r.Cancel || reason == parentCancelled && (link.Compensates || link.Cancelled) {
 			return errUnchanged
 		}
 		if !link.Compensates { // a child that compensates was started after the parent's cancellation

@@ -36,18 +36,16 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 	return ignoreErrUnchanged(err)
 }
 
-// mayNeedResultOf reports whether r started child in its current generation, and is unfinished or can be reopened by Resume.
-func (r *run) mayNeedResultOf(child *run) bool {
-	return r.Generation == child.Parent.Generation && (!runformat.IsFinished(r.Status) || len(r.failedCalls()) > 0)
-}
-
 func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Time) error {
 	var parent run
 	if err := q.runs.Load(ctx, child.ParentID, &parent); err != nil {
 		return err
 	}
-	if !parent.mayNeedResultOf(child) {
+	if parent.Generation != child.Parent.Generation {
 		return errOtherState
+	}
+	if runformat.IsFinished(parent.Status) && len(parent.failedCalls()) == 0 { // Resume cannot reopen it, so even a stale read is right
+		return nil
 	}
 	cp := child.resultForParent(runformat.ChildCall(child.ID, child.Parent.Resumes), now)
 	if _, err := q.checkpoints.Insert(ctx, child.parentGeneration(), cp); err != nil {

@@ -118,3 +118,32 @@ func TestChildThatANewPrimaryDoesNotShowYetIsCancelledWithItsParent(t *testing.T
 		})
 	}
 }
+
+// Each linearizable read costs a majority write.
+func TestChildrenThatOutliveTheirParentNeedNoLinearizableRead(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e, proxy, _ := f.engineBeforeFailover()
+		var linearizable atomic.Int32
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if bytes.Contains(m.Request, []byte("linearizable")) {
+				linearizable.Add(1)
+			}
+			return mongotest.Pass
+		})
+		child := flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) { return 0, flow.Sleep(c, "nap", time.Hour) })
+		parent := flow.Register(e, "parent", func(c *flow.Context, _ int) (int, error) {
+			if _, err := flow.StartChild(c, child, "child", 0); err != nil {
+				return 0, err
+			}
+			return 0, flow.Sleep(c, "nap", time.Minute)
+		})
+		start(f, parent, "run", 0)
+
+		f.clock.RunUntilIdle(t, e)
+
+		if !mongotest.WantsSharded() { // behind a router, each load is linearizable
+			require.Zero(t, linearizable.Load())
+		}
+		f.requireStatus(e, "child", "CANCELLED")
+	})
+}
