@@ -137,7 +137,7 @@ func checkCommandsSent(t *testing.T, server *mongotest.Server, sweep []string, a
 	sent.Reset()
 	require.NoError(t, store.Setup(ctx), "again")
 	names := slices.DeleteFunc(sent.Names(), func(name string) bool { return name == "listCollections" }) // Setup sends listCollections twice on MongoDB 6
-	require.ElementsMatch(t, []string{"create", "create", "listIndexes", "findAndModify"}, names)
+	require.ElementsMatch(t, []string{"create", "create", "listIndexes", "findAndModify", "update"}, names)
 	expectCommands("Stats", func() error { _, err := store.Stats(ctx); return err }, "aggregate", "aggregate")
 	purge := func() error {
 		_, err := store.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: time.Now().Add(time.Hour)})
