@@ -1,6 +1,7 @@
 package mongostore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -163,19 +164,19 @@ func (s *Store) Close(ctx context.Context) error {
 	if !s.ownsClient {
 		return nil
 	}
-	return wrapDriverError("close", "", s.disconnect(ctx))
+	return wrapDriverError("close", "", disconnect(ctx, s.client, s.cfg.OpTimeout))
 }
 
 // disconnect limits the driver's last command, which could wait forever on a dead connection. It cancels that command instead of
 // setting a deadline, with which the driver would also wait for the connections that are in use.
-func (s *Store) disconnect(ctx context.Context) error {
+func disconnect(ctx context.Context, client *mongo.Client, timeout time.Duration) error {
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
-		return s.client.Disconnect(ctx)
+		return client.Disconnect(ctx)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer time.AfterFunc(s.cfg.OpTimeout, cancel).Stop()
-	return s.client.Disconnect(ctx)
+	defer time.AfterFunc(timeout, cancel).Stop()
+	return client.Disconnect(ctx)
 }
 
 // withOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
@@ -249,7 +250,7 @@ func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {
 		err = s.awaitServer(ctx, uri)
 	}
 	if err != nil {
-		_ = client.Disconnect(context.WithoutCancel(ctx))
+		_ = disconnect(context.WithoutCancel(ctx), client, cmp.Or(cfg.OpTimeout, defaultOpTimeout))
 		return nil, err
 	}
 	s.warnIfURIDatabaseIgnored(uri, cfg) // not earlier: in a malformed uri, the logged name could be part of the password

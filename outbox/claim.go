@@ -210,7 +210,8 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	return p, err
 }
 
-// releaseUnreturnedLeases undoes the leases that a failed claim may have taken. They would otherwise block their keys until they expire.
+// releaseUnreturnedLeases undoes the leases that a claim may have taken, but has failed to find or to return. They would otherwise block
+// their keys until they expire.
 func (c *claimOperation) releaseUnreturnedLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string) {
 	returned := setOf(mapSlice(c.claimedDeliveries, deliveryID))
 	var unused []leasedDelivery
@@ -281,7 +282,7 @@ func blockDeliveriesWithoutEvent(leased, blocked []leasedDelivery, events map[st
 }
 
 // leaseSelectedDeliveries leases the given deliveries. Those with an expired lease get a separate write, because that
-// write can block: a crashed worker may have left a transaction open that locks their documents. numLeased counts the others.
+// write can block: a crashed worker may have left a transaction open that locks their documents. numLeased excludes takeovers.
 func (c *claimOperation) leaseSelectedDeliveries(
 	ctx context.Context, candidates []storedDelivery, now time.Time, token string,
 ) (numLeased int64, err error) {

@@ -122,7 +122,7 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 func (a *app) warnIfNoPipelineUpdates(ctx context.Context, collection string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	err := mongox.CheckPipelineUpdates(ctx, a.client.Database(a.dbName).Collection(collection))
+	err := mongox.CheckPipelineUpdates(ctx, a.collection(collection))
 	if errors.Is(err, mongox.ErrNoPipelineUpdates) {
 		a.logf("work that fails or crashes will never continue, because %s; %s", mongox.ErrNoPipelineUpdates, mongox.UseMongoDB)
 	}
