@@ -161,7 +161,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_notify.go",
-		Old: " || len(r.failedCalls()) > 0",
+		Old: " && len(parent.failedCalls()) == 0",
 		New: "",
 	},
 	{
