@@ -19,7 +19,7 @@ import (
 // the counters collection, such as settings, sequence numbers and the progress of scans. Notifications need no check here, because the
 // proxy does not pass them to its hooks.
 func isCrashPoint(m *proxy.Message) bool {
-	if !isCommittingWrite(m) || !isAcknowledged(m) || onlyAwaitsDurability(m) {
+	if !isCommittingWrite(m) || !isAcknowledged(m) || changesNothing(m) {
 		return false
 	}
 	isLibraryCounter := func(id string) bool {
@@ -29,14 +29,14 @@ func isCrashPoint(m *proxy.Message) bool {
 	return !strings.HasSuffix(collectionOf(m), "counters") || !slices.ContainsFunc(writtenIDs(m), isLibraryCounter)
 }
 
-// onlyAwaitsDurability reports whether m consists of rawbson.NoChange updates, which change nothing and only wait for the write concern. A
-// slow reply makes the store send them, so they occur in some trials and not in others. If they were counted, "write 5" would be a
-// different write in such a trial, and one real write might never be tested with a crash.
-func onlyAwaitsDurability(m *proxy.Message) bool {
+// changesNothing reports whether m is Setup's check for pipeline updates, or consists of rawbson.NoChange updates, which only wait for the
+// write concern. A slow reply makes the store send those, so they occur in some trials and not in others. If they were counted, "write 5"
+// would be a different write in such a trial, and one real write might never be tested with a crash.
+func changesNothing(m *proxy.Message) bool {
 	updates := rawbson.ArrayValues(m.Request.Lookup("updates"))
 	return len(updates) > 0 && !slices.ContainsFunc(updates, func(update bson.RawValue) bool {
 		statement, _ := update.DocumentOK()
-		return statement.Lookup("u", "$unset", rawbson.AbsentField).IsZero()
+		return statement.Lookup("u", "$unset", rawbson.AbsentField).IsZero() && statement.Lookup("u", "0", "$set", rawbson.AbsentField).IsZero()
 	})
 }
 
