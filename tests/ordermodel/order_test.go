@@ -14,6 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
+func TestMain(m *testing.M) { mongotest.Main(m) }
+
 // scope bounds a search; see the macros of order.pml. No machine could search without any bound, so each scope frees another part.
 type scope struct {
 	isRouter                   bool
