@@ -156,14 +156,17 @@ func requireOneCallEach(t *testing.T, b failoverBundle, ids []string, fail func(
 		fail()
 		close(allCalled)
 	})
-	drain(t, newRelay(t, b.store, mongostore.RelayConfig{Workers: len(ids)}, func(_ context.Context, e mongostore.Entry) error {
+	relay := newRelay(t, b.store, mongostore.RelayConfig{Workers: len(ids)}, func(_ context.Context, e mongostore.Entry) error {
 		calls.add(e)
 		if len(calls.all()) == len(ids) {
 			failOnce()
 		}
 		<-allCalled
 		return nil
-	}))
+	})
+	if _, err := relay.Drain(t.Context()); err != nil { // the broken connection clears the pool, which can fail a concurrent claim
+		require.ErrorContains(t, err, "mongostore: claim:")
+	}
 	b.clock.Advance(time.Hour)
 	drain(t, newRelay(t, b.direct, mongostore.RelayConfig{}, calls.accept))
 	require.ElementsMatch(t, ids, calls.owners())
