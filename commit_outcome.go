@@ -201,6 +201,28 @@ func (s *Store) readCommitDiagnosticFields(ctx context.Context, from reader, a *
 	return doc, err
 }
 
+// readAfterCommit reads the document that classifies a commit. The read is never local, because a ConflictError would then name a
+// version that Load cannot see yet. If the server has acknowledged every send, a majority read usually suffices and saves a write.
+func (s *Store) readAfterCommit(ctx context.Context, a *commitAttempt, isAcknowledged bool) (bson.Raw, error) {
+	if isAcknowledged && !s.hasFixedReadConcern(ctx) {
+		doc, err := s.readCommitDiagnosticFields(ctx, s.durableReader, a)
+		if err != nil || a.mayDecideFromStale(doc) {
+			return doc, err
+		}
+	}
+	return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
+}
+
+// mayDecideFromStale reports whether doc proves a conflict or leads to a resend, both of which are right even if doc is stale.
+// A missing execution, an older version or a lost lease can be a new primary's outdated view.
+func (a *commitAttempt) mayDecideFromStale(doc bson.Raw) bool {
+	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
+	if doc == nil || version != a.OldVersion {
+		return version > a.OldVersion
+	}
+	return a.isOriginallyLoadedDocument(doc) && !a.HasLostLease(doc)
+}
+
 // writeStatus is the state of a write that matched no document or that the server rejected.
 type writeStatus int
 
@@ -264,8 +286,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
-	from := s.readerAfterWrite(writeErr == nil && h.commitsWithUnknownOutcome() == nil)
-	doc, err := s.readCommitDiagnosticFields(ctx, from, a)
+	doc, err := s.readAfterCommit(ctx, a, writeErr == nil && h.commitsWithUnknownOutcome() == nil)
 	switch {
 	// If the server rejects the read, a commit that may have been applied stays unknown. Denied access is the exception: a user
 	// who lacks a privilege should get that error, and the driver's first try has then normally been denied too.

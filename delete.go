@@ -128,7 +128,7 @@ func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string
 }
 
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
-	doc, err := s.findOne(ctx, s.latestReader, document.ByID(id), document.VersionFields)
+	doc, err := s.findOne(ctx, s.currentReader, document.ByID(id), document.VersionFields)
 	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
 		return wrapDriverError("delete", id, err)
 	}

@@ -53,7 +53,11 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	}
 	s.claims.completionsMatchByCommit.recordMiss()
 	replyLost := err != nil
-	docs, err := s.readLeaseAndEntryKeys(ctx, s.readerAfterWrite(!replyLost), executionIDs(leases)...)
+	from := s.latestReader
+	if replyLost { // the update may have been applied on one member only
+		from = s.currentReader
+	}
+	docs, err := s.readLeaseAndEntryKeys(ctx, from, executionIDs(leases)...)
 	if err != nil {
 		return nil, err
 	}

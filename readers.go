@@ -36,8 +36,8 @@ func (s *Store) durableReader(ctx context.Context) (*mongo.Collection, error) {
 }
 
 // latestReader returns no data older than this client's acknowledged writes and reads, but may return writes that are not
-// yet durable. Its reads are local, which is safe because the driver never returns to a former primary. A router may do
-// so, and there the reads are linearizable.
+// yet durable, so no version that it shows may reach a caller. Its reads are local, which is safe because the driver never
+// returns to a former primary. A router may do so, and there the reads are linearizable.
 func (s *Store) latestReader(ctx context.Context) (*mongo.Collection, error) {
 	coll, err := s.durableReader(ctx)
 	if err != nil || s.hasFixedReadConcern(ctx) || s.isSharded() {
@@ -56,13 +56,4 @@ func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
 		return s.executions.Collection, err
 	}
 	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
-}
-
-// readerAfterWrite returns the reader that shows what a write has done. The effect of an acknowledged write is durable, but a
-// write that has returned an error may have been applied on one member only.
-func (s *Store) readerAfterWrite(isAcknowledged bool) reader {
-	if isAcknowledged {
-		return s.latestReader
-	}
-	return s.currentReader
 }

@@ -35,6 +35,26 @@ func (b failoverBundle) failOverAfter(command string, onRequest, onReply mongote
 	b.stale.FailOverAfter(b.proxy, command, onRequest, onReply)
 }
 
+// commitUnreplicatedAfter lets another writer commit before the named command returns. Majority reads do not show that commit
+// until the store has waited for a majority.
+func (b failoverBundle) commitUnreplicatedAfter(t *testing.T, command, id string) {
+	unreplicated := mongotest.NewStaleReads(t, b.db.Client())
+	b.proxy.OnRequest(unreplicated.Serve)
+	b.proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == command {
+			b.commitAsOtherWriter(t, id, 1)
+			unreplicated.FailOver()
+		}
+		return mongotest.Pass
+	})
+}
+
+func (b failoverBundle) loadThroughProxy(t *testing.T, id string) *order {
+	var o order
+	require.NoError(t, b.store.Load(t.Context(), id, &o))
+	return &o
+}
+
 var staleReadTests = map[string]func(*testing.T, failoverBundle){
 	"HandlerIsCalledOnceIfItsCompletionIsLost": func(t *testing.T, b failoverBundle) {
 		requireOneCallEach(t, b, []string{"o"}, func() { b.failOverAfter("update", mongotest.Cut, mongotest.Pass) })
@@ -98,6 +118,42 @@ var staleReadTests = map[string]func(*testing.T, failoverBundle){
 		b.failOverAfter("update", mongotest.Pass, mongotest.Pass)
 		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
 		require.Equal(t, &mongostore.ConflictError{ExecutionID: "o", Expected: 1, Actual: 2}, err)
+	},
+	"ConflictNamesNoUnreplicatedVersion": func(t *testing.T, b failoverBundle) {
+		o := b.create(t, "o")
+		b.commitAsOtherWriter(t, "o", 1)
+		b.commitUnreplicatedAfter(t, "update", "o")
+		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+		require.Equal(t, &mongostore.ConflictError{ExecutionID: "o", Expected: 1, Actual: b.loadThroughProxy(t, "o").Version}, err)
+	},
+	"DeleteNamesNoUnreplicatedVersion": func(t *testing.T, b failoverBundle) {
+		b.create(t, "o")
+		b.commitAsOtherWriter(t, "o", 1)
+		b.commitUnreplicatedAfter(t, "delete", "o")
+		err := b.store.Delete(t.Context(), "o", 1)
+		require.Equal(t, &mongostore.ConflictError{ExecutionID: "o", Expected: 1, Actual: b.loadThroughProxy(t, "o").Version}, err)
+	},
+	"CreateChildNamesNoUnreplicatedVersion": func(t *testing.T, b failoverBundle) {
+		spawn := b.createParent(t, "parent", "child")
+		_, err := b.direct.CreateChild(t.Context(), spawn, newChild(), mongostore.Changes{})
+		require.NoError(t, err)
+		b.commitUnreplicatedAfter(t, "insert", "child")
+		res, err := b.store.CreateChild(t.Context(), spawn, newChild(), mongostore.Changes{})
+		require.NoError(t, err)
+		require.Equal(t, b.loadThroughProxy(t, "child").Version, res.Version)
+	},
+	"CommitUnderALeaseIsSentAgain": func(t *testing.T, b failoverBundle) {
+		b.create(t, "o", emitN(1))
+		b.stale = mongotest.NewStaleReads(t, b.db.Client()) // has the loaded version, but not the lease
+		drain(t, newRelay(t, b.store, mongostore.RelayConfig{}, func(ctx context.Context, e mongostore.Entry) error {
+			o := b.load(t, "o")
+			b.appendTrace(t, "o", d("n", 1)) // takes the index of the commit's trace step
+			b.failOverAfter("update", mongotest.Pass, mongotest.Pass)
+			_, err := b.store.Commit(ctx, o, mongostore.Changes{Acks: []mongostore.Entry{e}, Trace: d("n", 2)})
+			assertNoError(t, err)
+			return err
+		}))
+		require.EqualValues(t, 2, b.load(t, "o").Version)
 	},
 	"RepeatedCreateChild": func(t *testing.T, b failoverBundle) {
 		spawn := b.createParent(t, "parent", "child")
