@@ -36,7 +36,9 @@ func newNATCase(t *testing.T, uri, database string, addrs ...string) *natCase {
 			c.closed.Add(1)
 		}
 	}}
-	c.client = mongotest.Connect(t, uri, mongotest.Through(c.nat.Proxies...), options.Client().SetPoolMonitor(countClosed))
+	// On a busy machine, the default threshold would exclude a router whose last heartbeat was slow.
+	opts := options.Client().SetPoolMonitor(countClosed).SetLocalThreshold(time.Minute)
+	c.client = mongotest.Connect(t, uri, mongotest.Through(c.nat.Proxies...), opts)
 	var err error
 	c.store, err = mongostore.New(c.client, mongostore.Config{Database: database})
 	require.NoError(t, err)
@@ -67,11 +69,13 @@ func TestForgottenConnectionsCostFewTries(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	set := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	shards := mongotest.StartSharded(t, mongotest.ShardedOptions{Shards: 1, Routers: 3})
+	routers := []string{shards.URI(), shards.Router(0).Addr(), shards.Router(1).Addr(), shards.Router(2).Addr()}
 	var subtests concurrentSubtests
 	defer subtests.Wait()
+	subtests.run(t, "one router", func(t *testing.T) { requireOneRouterRecovers(t, newNATCase(t, routers[0], "one", routers[1:]...)) })
 	for topology, servers := range map[string][]string{
 		"set":     {set.URI(), set.Node(0).Addr()},
-		"routers": {shards.URI(), shards.Router(0).Addr(), shards.Router(1).Addr(), shards.Router(2).Addr()},
+		"routers": routers,
 	} {
 		for name, call := range natCalls {
 			pools := []int{20}
@@ -96,6 +100,18 @@ func TestForgottenConnectionsCostFewTries(t *testing.T) {
 			}
 		}
 	}
+}
+
+// The driver prefers the routers that answer, so few pings of a round reach the one whose connections are dead.
+func requireOneRouterRecovers(t *testing.T, c *natCase) {
+	c.nat.Forget(t, c.client, 60)
+	dead := c.nat.RememberAllBut(0)
+	for c.nat.LostTries() == 0 {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		_ = c.store.Load(ctx, "o", &natOrder{}) // fails if the driver chooses the first router
+		cancel()
+	}
+	require.Eventually(t, func() bool { return c.closed.Load() >= int64(dead) }, mongotest.Timeout, 50*time.Millisecond)
 }
 
 // A call with a short deadline is not retried, but must not leave the other dead connections to the next calls.

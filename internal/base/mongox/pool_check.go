@@ -91,12 +91,37 @@ func (p *Pool) StopConnectionCheck(ctx context.Context) error {
 	}
 }
 
-// checkConnections sends rounds of pings until a round is answered in time. A ping holds its dead connection until it times out, so
+// checkConnections repeats its rounds as long as they find both dead and live connections. The driver avoids a router on which pings
+// are waiting, so the first rounds can miss most of the dead connections to that router.
+func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.Duration) {
+	for ctx.Err() == nil {
+		var seen pingResults
+		sendRounds(ctx, client, opTimeout, &seen)
+		if !seen.timeout.Load() || !seen.timelyReply.Load() || seen.lateReply.Load() {
+			return
+		}
+	}
+}
+
+// pingResults records which results have occurred. A reply is late if it comes after its round has ended.
+type pingResults struct{ timelyReply, lateReply, timeout atomic.Bool }
+
+func (r *pingResults) record(err error, isLate bool) {
+	switch {
+	case err == nil && isLate:
+		r.lateReply.Store(true)
+	case err == nil:
+		r.timelyReply.Store(true)
+	case mongo.IsTimeout(err) && !IsNotSent(err):
+		r.timeout.Store(true)
+	}
+}
+
+// sendRounds sends rounds of pings until a round is answered in time. A ping holds its dead connection until it times out, so
 // neither the next round nor a caller gets that connection. It has the timeout of any command, so that a slow server loses no connection.
 //
 // A late reply also ends the rounds. The server is then slow or the pool is busy, and more pings would add to the load.
-func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.Duration) {
-	var hasLateReply atomic.Bool
+func sendRounds(ctx context.Context, client *mongo.Client, opTimeout time.Duration, seen *pingResults) {
 	var pings sync.WaitGroup
 	defer pings.Wait()
 	for range maxCheckRounds {
@@ -106,9 +131,8 @@ func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.
 			pings.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, opTimeout)
 				defer cancel()
-				if client.Ping(ctx, readpref.Primary()) == nil && round.Err() != nil {
-					hasLateReply.Store(true)
-				}
+				err := client.Ping(ctx, readpref.Primary())
+				seen.record(err, round.Err() != nil)
 				if ended.Add(1) == pingsPerRound {
 					endRound()
 				}
@@ -116,7 +140,7 @@ func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.
 		}
 		<-round.Done()
 		endRound()
-		if ended.Load() == pingsPerRound || hasLateReply.Load() || ctx.Err() != nil {
+		if ended.Load() == pingsPerRound || seen.lateReply.Load() || ctx.Err() != nil {
 			return
 		}
 	}

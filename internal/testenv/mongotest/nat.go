@@ -1,6 +1,7 @@
 package mongotest
 
 import (
+	"maps"
 	"sync"
 	"testing"
 
@@ -53,6 +54,14 @@ func (n *NAT) RememberNext() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.remembers = true
+}
+
+// RememberAllBut makes the connections work again, except those to the server with the given index. It returns their number.
+func (n *NAT) RememberAllBut(server int) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	maps.DeleteFunc(n.forgotten, func(c natConnection, _ bool) bool { return c.proxy != server })
+	return len(n.forgotten)
 }
 
 func (n *NAT) route(c natConnection, command string) Action {
