@@ -76,6 +76,15 @@ func (s *Store) findOne(ctx context.Context, from reader, filter, fields any) (b
 	return mongox.RetryCall(ctx, s.cfg.OpTimeout, find)
 }
 
+// findByID is like findOne, but returns nil if the document does not exist.
+func (s *Store) findByID(ctx context.Context, from reader, id string, fields any) (bson.Raw, error) {
+	doc, err := s.findOne(ctx, from, document.ByID(id), fields)
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return nil, nil
+	}
+	return doc, err
+}
+
 func (s *Store) tryFindOne(ctx context.Context, from reader, filter, fields any) (bson.Raw, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

@@ -194,33 +194,16 @@ func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, contex
 // readCommitDiagnosticFields reads the document fields that show whether a commit was applied, and if not,
 // why. It returns nil if the document does not exist.
 func (s *Store) readCommitDiagnosticFields(ctx context.Context, from reader, a *commitAttempt) (bson.Raw, error) {
-	doc, err := s.findOne(ctx, from, document.ByID(a.ID), a.DiagnosticFields())
-	if errors.Is(err, mongo.ErrNoDocuments) {
-		return nil, nil
-	}
-	return doc, err
+	return s.findByID(ctx, from, a.ID, a.DiagnosticFields())
 }
 
-// readAfterCommit reads the document that classifies a commit. The read is never local, because a ConflictError would then name a
-// version that Load cannot see yet. If the server has acknowledged every send, a majority read usually suffices and saves a write.
+// readAfterCommit is like readCommitDiagnosticFields, with the reads that suit the commit. If a send was not acknowledged, the
+// commit may have been applied on one member only.
 func (s *Store) readAfterCommit(ctx context.Context, a *commitAttempt, isAcknowledged bool) (bson.Raw, error) {
-	if isAcknowledged && !s.hasFixedReadConcern(ctx) {
-		doc, err := s.readCommitDiagnosticFields(ctx, s.durableReader, a)
-		if err != nil || a.mayDecideFromStale(doc) {
-			return doc, err
-		}
+	if isAcknowledged {
+		return s.findAfterUnmatchedWrite(ctx, a.ID, a.OldVersion, a.DiagnosticFields())
 	}
 	return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
-}
-
-// mayDecideFromStale reports whether doc proves a conflict or leads to a resend, both of which are right even if doc is stale.
-// A missing execution, an older version or a lost lease can be a new primary's outdated view.
-func (a *commitAttempt) mayDecideFromStale(doc bson.Raw) bool {
-	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
-	if doc == nil || version != a.OldVersion {
-		return version > a.OldVersion
-	}
-	return a.isOriginallyLoadedDocument(doc) && !a.HasLostLease(doc)
 }
 
 // writeStatus is the state of a write that matched no document or that the server rejected.

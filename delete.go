@@ -128,12 +128,12 @@ func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string
 }
 
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
-	doc, err := s.findOne(ctx, s.currentReader, document.ByID(id), document.VersionFields)
-	if err != nil && !errors.Is(err, mongo.ErrNoDocuments) {
+	doc, err := s.findAfterUnmatchedWrite(ctx, id, version, document.VersionFields)
+	if err != nil {
 		return wrapDriverError("delete", id, err)
 	}
 	r := document.Read(id, doc)
-	if err != nil || r.IsStub() {
+	if doc == nil || r.IsStub() {
 		return &ConflictError{ExecutionID: id, Expected: version}
 	}
 	actual := r.Version()

@@ -1,11 +1,15 @@
 package mongostore
 
 import (
+	"bytes"
 	"context"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+
+	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
 // A new primary answers a majority read from the last commit point that it heard of, so the read can miss acknowledged
@@ -36,8 +40,8 @@ func (s *Store) durableReader(ctx context.Context) (*mongo.Collection, error) {
 }
 
 // latestReader returns no data older than this client's acknowledged writes and reads, but may return writes that are not
-// yet durable, so no version that it shows may reach a caller. Its reads are local, which is safe because the driver never
-// returns to a former primary. A router may do so, and there the reads are linearizable.
+// yet durable. Its reads are local, which is safe because the driver never returns to a former primary. A router may do
+// so, and there the reads are linearizable.
 func (s *Store) latestReader(ctx context.Context) (*mongo.Collection, error) {
 	coll, err := s.durableReader(ctx)
 	if err != nil || s.hasFixedReadConcern(ctx) || s.isSharded() {
@@ -56,4 +60,21 @@ func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
 		return s.executions.Collection, err
 	}
 	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
+}
+
+// findAfterUnmatchedWrite reads the execution that an acknowledged write at version expected has not matched, or returns nil.
+//
+// Another version reaches the caller, so it must be durable: after a conflict with version 5, Load must not return version 4. If a
+// local and a majority read agree, their data is both recent and durable. Only otherwise is the cost of a current read needed.
+func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, expected int64, fields any) (bson.Raw, error) {
+	latest, err := s.findByID(ctx, s.latestReader, id, fields)
+	version, _ := rawbson.WholeNumber(latest.Lookup("version"))
+	if err != nil || version == expected || s.hasFixedReadConcern(ctx) || s.isSharded() || s.isStandalone(ctx) {
+		return latest, err
+	}
+	durable, err := s.findByID(ctx, s.durableReader, id, fields)
+	if err != nil || bytes.Equal(durable, latest) {
+		return durable, err
+	}
+	return s.findByID(ctx, s.currentReader, id, fields)
 }

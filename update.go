@@ -214,12 +214,12 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 // readParentIDAndVersion returns an execution's parent ID and its own version. The Python library harel stores the parent
 // ID only inside the snapshot, so for its documents the ID is read from there.
 func (s *Store) readParentIDAndVersion(ctx context.Context, id string) (parent string, version int64, err error) {
-	doc, err := s.findOne(ctx, s.currentReader, document.ByID(id), document.RowFields)
-	if errors.Is(err, mongo.ErrNoDocuments) {
-		return "", 0, &ConflictError{ExecutionID: id}
-	}
+	doc, err := s.findAfterUnmatchedWrite(ctx, id, 0, document.RowFields)
 	if err != nil {
 		return "", 0, wrapDriverError("read the parent of", id, err)
+	}
+	if doc == nil {
+		return "", 0, &ConflictError{ExecutionID: id}
 	}
 	row := decodeSummary(document.Read(id, doc))
 	return row.ParentID, row.Version, row.Err

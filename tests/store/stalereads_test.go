@@ -3,6 +3,7 @@ package store_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -154,6 +155,46 @@ var staleReadTests = map[string]func(*testing.T, failoverBundle){
 			return err
 		}))
 		require.EqualValues(t, 2, b.load(t, "o").Version)
+	},
+	"ResentCommitAcksARequeuedTimer": func(t *testing.T, b failoverBundle) {
+		o := b.create(t, "o", mongostore.Changes{Processed: "e", Timers: []mongostore.TimerOp{arm("due", 1)}})
+		timer := b.dueTimers(t, 2, 1)[0]
+		require.NoError(t, b.direct.Bury(t.Context(), timer, nil))
+		b.stale = mongotest.NewStaleReads(t, b.db.Client()) // has the loaded version, but not the timer
+		_, err := b.direct.Requeue(t.Context(), timer)
+		require.NoError(t, err)
+		requeued := b.dueTimers(t, 4e9, 1)[0]
+		b.failOverAfter("update", mongotest.Pass, mongotest.Pass)
+		_, err = b.store.Commit(t.Context(), o, mongostore.Changes{Acks: []mongostore.Entry{requeued}, Processed: "e"})
+		require.NoError(t, err)
+		require.Empty(t, b.inspect(t, "o").Timers)
+	},
+	"DeletedExecutionCausesNoConflict": func(t *testing.T, b failoverBundle) {
+		b.create(t, "o")
+		b.stale = mongotest.NewStaleReads(t, b.db.Client())
+		require.NoError(t, b.direct.Delete(t.Context(), "o", 1))
+		b.appendTrace(t, "o", d("n", 1)) // makes the insert fail
+		b.failOverAfter("insert", mongotest.Pass, mongotest.Pass)
+		_, err := b.store.Commit(t.Context(), &order{Header: mongostore.Header{ID: "o"}}, mongostore.Changes{})
+		require.NoError(t, err)
+	},
+	"ConflictCostsNoLinearizableRead": func(t *testing.T, b failoverBundle) { // which takes 100 ms on an idle set of one member
+		o := b.create(t, "o")
+		b.commitAsOtherWriter(t, "o", 1)
+		var isLinearizable atomic.Bool
+		b.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if level, _ := m.Request.Lookup("readConcern", "level").StringValueOK(); level == "linearizable" {
+				isLinearizable.Store(true)
+			}
+			return mongotest.Pass
+		})
+		b.loadThroughProxy(t, "o")
+		isLoadLinearizable := isLinearizable.Load() // behind a router
+		_, err := b.store.Commit(t.Context(), o, mongostore.Changes{})
+		require.ErrorIs(t, err, mongostore.ErrConflict)
+		require.ErrorIs(t, b.store.Delete(t.Context(), "o", 1), mongostore.ErrConflict)
+		require.ErrorIs(t, b.store.Delete(t.Context(), "missing", 1), mongostore.ErrNotFound)
+		require.Equal(t, isLoadLinearizable, isLinearizable.Load())
 	},
 	"RepeatedCreateChild": func(t *testing.T, b failoverBundle) {
 		spawn := b.createParent(t, "parent", "child")

@@ -36,17 +36,11 @@ func (c *Commit) DiagnosticFields() bson.D {
 	return fields
 }
 
-// HasLostLease reports whether the commit requires a lease that doc does not hold.
-func (c *Commit) HasLostLease(doc bson.Raw) bool {
-	token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token"))
-	return c.Acks.Token != "" && token != c.Acks.Token
-}
-
 // Refresh prepares a failed commit for a retry, using doc as read with DiagnosticFields. leaseLost is true if the commit requires a
 // lease that is not held any more. needsNewSeqs is true if the commit's events or spawns need new sequence numbers. That is so if
 // the document has already used an equal or higher number, or if the execution has lost the SeqRange that the numbers came from.
 func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
-	if c.HasLostLease(doc) {
+	if token, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "lease", "token")); c.Acks.Token != "" && token != c.Acks.Token {
 		return true, false
 	}
 	if found, _ := doc.Lookup("processed").BooleanOK(); found {
