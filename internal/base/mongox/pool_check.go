@@ -20,6 +20,8 @@ const (
 	pingsPerRound = 16
 	// maxCheckRounds suffices for the driver's default pool of 100 connections.
 	maxCheckRounds = 7
+	// maxCheckPasses ends the check on a network that keeps losing some pings.
+	maxCheckPasses = 10
 )
 
 func roundDuration(opTimeout time.Duration) time.Duration { return opTimeout / 10 }
@@ -91,13 +93,13 @@ func (p *Pool) StopConnectionCheck(ctx context.Context) error {
 	}
 }
 
-// checkConnections repeats its rounds as long as they find both dead and live connections. The driver avoids a router on which pings
-// are waiting, so the first rounds can miss most of the dead connections to that router.
+// checkConnections starts over if a pass of rounds has found both dead and live connections. The driver avoids a router on which pings
+// are waiting, so one pass can miss most of the dead connections to that router.
 func checkConnections(ctx context.Context, client *mongo.Client, opTimeout time.Duration) {
-	for ctx.Err() == nil {
+	for range maxCheckPasses {
 		var seen pingResults
 		sendRounds(ctx, client, opTimeout, &seen)
-		if !seen.timeout.Load() || !seen.timelyReply.Load() || seen.lateReply.Load() {
+		if !seen.timeout.Load() || !seen.timelyReply.Load() || seen.lateReply.Load() || ctx.Err() != nil {
 			return
 		}
 	}

@@ -93,7 +93,8 @@ func TestConnectionCheckUnderOverloadSendsNoPing(t *testing.T) {
 		go func() { _, _ = c.ListDatabaseNames(t.Context(), map[string]any{}) }()
 	}
 	require.Eventually(t, func() bool { return proxy.Seen("listDatabases") == 2 }, mongotest.Timeout, 10*time.Millisecond)
-	before, checkoutsBefore := proxy.Seen("ping"), c.checkouts.Load()
+	before := proxy.Seen("ping")
+	checkoutsBefore := c.checkouts.Load()
 
 	mongotest.Concurrently(50, func(int) { c.timeOut(t, 10*time.Second) })
 	c.pool.AwaitConnectionCheck()
@@ -147,4 +148,25 @@ func TestConnectionCheckOfAHealthyPoolIsOneRound(t *testing.T) {
 
 	require.Equal(t, 16, proxy.Seen("ping")-before)
 	require.Zero(t, c.closed.Load())
+}
+
+func TestConnectionCheckEndsOnALossyNetwork(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for timeouts")
+	proxy := mongotest.NewProxy(t, mongotest.AnyServer(t).Addr(t))
+	c := newCheckedClient(t, proxy, 100)
+	proxy.ShowHousekeeping(true)
+	var pings atomic.Int64
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "ping" && pings.Add(1)%16 == 0 {
+			return mongotest.Drop
+		}
+		return mongotest.Pass
+	})
+
+	c.pool.StartConnectionCheck(time.Second)
+	c.pool.AwaitConnectionCheck()
+
+	require.Positive(t, c.closed.Load())
+	require.LessOrEqual(t, pings.Load(), int64(10*7*16))
 }
