@@ -159,7 +159,8 @@ func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	ctx, cancel := a.WriteContext()
 	defer cancel()
 	r, f := new(run), a.view.latest().childCancellation()
-	switch err = a.leases.LoadCurrent(ctx, a.initial.ID, r); {
+	err = a.leases.LoadCurrent(ctx, a.initial.ID, r)
+	switch {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isUnfinishedIn(a.initial.Generation):
 		err = a.cancelChildren(ctx, f, parentEnded)
 	case err == nil && r.Cancel:

@@ -26,7 +26,8 @@ func TestWriteConcernErrorIsNotAcknowledged(t *testing.T) {
 	store, err := outbox.New(client, outbox.Config{})
 	require.NoError(t, err)
 	require.NoError(t, store.Setup(t.Context()))
-	const writeConcernFailed, linearizableReadFailed = 64, 187
+	const writeConcernFailed = 64
+	const linearizableReadFailed = 187
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if level, _ := m.Request.Lookup("readConcern", "level").StringValueOK(); level == "linearizable" {
 			return mongotest.Reject(linearizableReadFailed)

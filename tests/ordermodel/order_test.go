@@ -22,7 +22,10 @@ type scope struct {
 	claimers, maxFlags, maxLag int
 }
 
-const allFlags, allDeliveries = 8, 4
+const (
+	allFlags      = 8
+	allDeliveries = 4
+)
 
 func TestRulesKeepTheOrder(t *testing.T) {
 	t.Parallel()

@@ -79,7 +79,9 @@ func TestUnreplicatedCompletionAdmitsNoSuccessor(t *testing.T) {
 	require.ErrorIs(t, f.store.Transaction(t.Context(), func(ctx context.Context) error { // makes the second delivery pending
 		return cmp.Or(f.store.Complete(ctx, first), io.EOF)
 	}), io.EOF)
-	leased, mayRead, decided := make(chan error, 1), make(chan struct{}), make(chan string, 10)
+	leased := make(chan error, 1)
+	mayRead := make(chan struct{})
+	decided := make(chan string, 10)
 	var hasLease atomic.Bool
 	s := f.newStore(t, options.Client().SetMonitor(&event.CommandMonitor{
 		// The claim is held before its first read begins, because it gives a delivery back if that read is slow.

@@ -22,7 +22,8 @@ import (
 func (q *Queue) UnfinishedChildIDs(ctx context.Context, parent string) (ids []string, _ error) {
 	index := indexes.RunsByParent
 	filter := bson.D{{Key: "parent_id", Value: parent}, {Key: "finished_at", Value: nil}, {Key: "$and", Value: bson.A{index.PartialFilter()}}}
-	query := document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, IsLocal: true} // a missed child is never cancelled
+	// A new primary's majority read could miss a child, which would then never be cancelled.
+	query := document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, IsLocal: true}
 	docs, err := q.storeInternals.Find(mongox.WithoutSession(ctx), query)
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the children of run %q: %w", parent, err)

@@ -76,7 +76,8 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 		if errors.Is(context.Cause(h.ctx), st.cfg.ErrLost) { // a shutdown also cancels h.ctx, but the handler still needs its lease
 			continue
 		}
-		if next = earlierTime(next, h.renewAt); h.renewAt.Sub(now) <= st.renewalPrecision() {
+		next = earlierTime(next, h.renewAt)
+		if h.renewAt.Sub(now) <= st.renewalPrecision() {
 			leases = append(leases, l)
 		}
 	}
