@@ -197,13 +197,16 @@ func (s *Store) readCommitDiagnosticFields(ctx context.Context, from reader, a *
 	return s.findByID(ctx, from, a.ID, a.DiagnosticFields())
 }
 
-// readAfterCommit is like readCommitDiagnosticFields, with the reads that suit the commit. If a send was not acknowledged, the
-// commit may have been applied on one member only.
-func (s *Store) readAfterCommit(ctx context.Context, a *commitAttempt, isAcknowledged bool) (bson.Raw, error) {
-	if isAcknowledged {
-		return s.findAfterUnmatchedWrite(ctx, a.ID, a.OldVersion, a.DiagnosticFields())
+// readAfterCommit is like readCommitDiagnosticFields, with the reads that suit the commit's writeErr.
+func (s *Store) readAfterCommit(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (bson.Raw, error) {
+	if writeErr != nil || h.commitsWithUnknownOutcome() != nil { // the commit may have been applied on one member only
+		return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
 	}
-	return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
+	latest, err := s.readCommitDiagnosticFields(ctx, s.latestReader, a)
+	if err != nil || latest != nil && a.classifyByStoredVersion(h, latest).status == writeNeedsResend {
+		return latest, err // a resend reports no version to the caller
+	}
+	return s.confirmDurable(ctx, a.ID, a.DiagnosticFields(), latest)
 }
 
 // writeStatus is the state of a write that matched no document or that the server rejected.
@@ -269,7 +272,7 @@ func (s *Store) classifyWrite(ctx context.Context, h *Header, a *commitAttempt, 
 	case !mongox.HasCode(writeErr, wrongFieldTypeErrorCodes...):
 		return newFailedWriteClassification(writeErr)
 	}
-	doc, err := s.readAfterCommit(ctx, a, writeErr == nil && h.commitsWithUnknownOutcome() == nil)
+	doc, err := s.readAfterCommit(ctx, h, a, writeErr)
 	switch {
 	// If the server rejects the read, a commit that may have been applied stays unknown. Denied access is the exception: a user
 	// who lacks a privilege should get that error, and the driver's first try has then normally been denied too.

@@ -128,7 +128,7 @@ func (s *Store) filterExcludingRecreatedExecution(ctx context.Context, id string
 }
 
 func (s *Store) diagnoseUnmatchedDelete(ctx context.Context, id string, version int64) error {
-	doc, err := s.findAfterUnmatchedWrite(ctx, id, version, document.VersionFields)
+	doc, err := s.findAfterUnmatchedWrite(ctx, id, document.VersionFields)
 	if err != nil {
 		return wrapDriverError("delete", id, err)
 	}

@@ -8,8 +8,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
-
-	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
 // A new primary answers a majority read from the last commit point that it heard of, so the read can miss acknowledged
@@ -62,15 +60,20 @@ func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
 	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
 }
 
-// findAfterUnmatchedWrite reads the execution that an acknowledged write at version expected has not matched, or returns nil.
-//
-// Another version reaches the caller, so it must be durable: after a conflict with version 5, Load must not return version 4. If a
-// local and a majority read agree, their data is both recent and durable. Only otherwise is the cost of a current read needed.
-func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, expected int64, fields any) (bson.Raw, error) {
+// findAfterUnmatchedWrite reads the execution that an acknowledged write has not matched, or returns nil.
+func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, fields any) (bson.Raw, error) {
 	latest, err := s.findByID(ctx, s.latestReader, id, fields)
-	version, _ := rawbson.WholeNumber(latest.Lookup("version"))
-	if err != nil || version == expected || s.hasFixedReadConcern(ctx) || s.isSharded() || s.isStandalone(ctx) {
-		return latest, err
+	if err != nil {
+		return nil, err
+	}
+	return s.confirmDurable(ctx, id, fields, latest)
+}
+
+// confirmDurable returns the result of latestReader if a majority read agrees with it, and otherwise that of a current read.
+// Without it, a caller could get a conflict with an unreplicated version 5, and then load version 4.
+func (s *Store) confirmDurable(ctx context.Context, id string, fields any, latest bson.Raw) (bson.Raw, error) {
+	if s.hasFixedReadConcern(ctx) || s.isSharded() || s.isStandalone(ctx) { // all readers show the same data
+		return latest, nil
 	}
 	durable, err := s.findByID(ctx, s.durableReader, id, fields)
 	if err != nil || bytes.Equal(durable, latest) {

@@ -214,7 +214,7 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 // readParentIDAndVersion returns an execution's parent ID and its own version. The Python library harel stores the parent
 // ID only inside the snapshot, so for its documents the ID is read from there.
 func (s *Store) readParentIDAndVersion(ctx context.Context, id string) (parent string, version int64, err error) {
-	doc, err := s.findAfterUnmatchedWrite(ctx, id, 0, document.RowFields)
+	doc, err := s.findAfterUnmatchedWrite(ctx, id, document.RowFields)
 	if err != nil {
 		return "", 0, wrapDriverError("read the parent of", id, err)
 	}

@@ -134,6 +134,12 @@ var staleReadTests = map[string]func(*testing.T, failoverBundle){
 		err := b.store.Delete(t.Context(), "o", 1)
 		require.Equal(t, &mongostore.ConflictError{ExecutionID: "o", Expected: 1, Actual: b.loadThroughProxy(t, "o").Version}, err)
 	},
+	"DeleteNamesNoUnreplicatedExpectedVersion": func(t *testing.T, b failoverBundle) {
+		b.create(t, "o")
+		b.commitUnreplicatedAfter(t, "delete", "o")
+		err := b.store.Delete(t.Context(), "o", 2)
+		require.Equal(t, &mongostore.ConflictError{ExecutionID: "o", Expected: 2, Actual: b.loadThroughProxy(t, "o").Version}, err)
+	},
 	"CreateChildNamesNoUnreplicatedVersion": func(t *testing.T, b failoverBundle) {
 		spawn := b.createParent(t, "parent", "child")
 		_, err := b.direct.CreateChild(t.Context(), spawn, newChild(), mongostore.Changes{})
