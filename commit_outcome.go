@@ -202,11 +202,22 @@ func (s *Store) readAfterCommit(ctx context.Context, h *Header, a *commitAttempt
 	if writeErr != nil || h.commitsWithUnknownOutcome() != nil { // the commit may have been applied on one member only
 		return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
 	}
-	latest, err := s.readCommitDiagnosticFields(ctx, s.latestReader, a)
-	if err != nil || latest != nil && a.classifyByStoredVersion(h, latest).status == writeNeedsResend {
-		return latest, err // a resend reports no version to the caller
+	durable, err := s.readCommitDiagnosticFields(ctx, s.durableReader, a)
+	if err != nil || a.mayDecideFromStale(durable) {
+		return durable, err
 	}
-	return s.confirmDurable(ctx, a.ID, a.DiagnosticFields(), latest)
+	return s.confirmNotStale(ctx, a.ID, a.DiagnosticFields(), durable)
+}
+
+// mayDecideFromStale reports whether doc leads to the right decision even if it is stale. It must hold the ID of the loaded commit.
+// A later version then proves a conflict. The loaded version leads to a resend, which is safe only without acks and a lease:
+// stale data can lack an acked timer, or the lease's token.
+func (a *commitAttempt) mayDecideFromStale(doc bson.Raw) bool {
+	if a.Base.CommitID == (document.CommitID{}) || document.SlotOf(doc, a.OldVersion) != a.Base.CommitID {
+		return false
+	}
+	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
+	return version > a.OldVersion || len(a.Acks.Keys) == 0 && a.Acks.Token == ""
 }
 
 // writeStatus is the state of a write that matched no document or that the server rejected.

@@ -60,24 +60,24 @@ func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
 	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
 }
 
-// findAfterUnmatchedWrite reads the execution that an acknowledged write has not matched, or returns nil.
+// findAfterUnmatchedWrite reads the execution that an acknowledged write has not matched, or returns nil. A local read alone would
+// not do: a caller could get a conflict with an unreplicated version 5, and then load version 4.
 func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, fields any) (bson.Raw, error) {
-	latest, err := s.findByID(ctx, s.latestReader, id, fields)
+	durable, err := s.findByID(ctx, s.durableReader, id, fields)
 	if err != nil {
 		return nil, err
 	}
-	return s.confirmDurable(ctx, id, fields, latest)
+	return s.confirmNotStale(ctx, id, fields, durable)
 }
 
-// confirmDurable returns the result of latestReader if a majority read agrees with it, and otherwise that of a current read.
-// Without it, a caller could get a conflict with an unreplicated version 5, and then load version 4.
-func (s *Store) confirmDurable(ctx context.Context, id string, fields any, latest bson.Raw) (bson.Raw, error) {
+// confirmNotStale returns the result of durableReader if a local read agrees with it, and otherwise that of a current read.
+func (s *Store) confirmNotStale(ctx context.Context, id string, fields any, durable bson.Raw) (bson.Raw, error) {
 	if s.hasFixedReadConcern(ctx) || s.isSharded() || s.isStandalone(ctx) { // all readers show the same data
-		return latest, nil
+		return durable, nil
 	}
-	durable, err := s.findByID(ctx, s.durableReader, id, fields)
+	latest, err := s.findByID(ctx, s.latestReader, id, fields)
 	if err != nil || bytes.Equal(durable, latest) {
-		return durable, err
+		return latest, err
 	}
 	return s.findByID(ctx, s.currentReader, id, fields)
 }
