@@ -38,3 +38,8 @@ func (s *State) UnansweredRequests() []Request {
 func (s *State) IsUnread(q Request) bool {
 	return !q.IsAnswered() && slices.ContainsFunc(s.Signals, func(s Signal) bool { return s.Number == q.Signal })
 }
+
+// IsRequest reports whether the unread signal belongs to a request that has no answer yet.
+func (s *State) IsRequest(signal Signal) bool {
+	return slices.ContainsFunc(s.Requests, func(q Request) bool { return q.Signal == signal.Number && !q.IsAnswered() })
+}
