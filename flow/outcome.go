@@ -113,6 +113,9 @@ func (a *activation) commitOutcome(o outcome) error {
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
+			if bug == nil && r.Blocked.Pending { // a held wait blocks the run, which only the commit decides
+				a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
+			}
 			a.afterCommit(&r, finished, o)
 			return nil
 		// A result that does not fit fails the run. A run with actions is blocked instead (next case), because failing would require undoing
@@ -165,6 +168,8 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	a.stream.ApplyTo(&r.Stream)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isAdmittedStepTicket)
+	heldWait, isHoldOutdated := a.signals.blockingBugLocked(r)
+	isDue = wasInterrupted || bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r) || isHoldOutdated)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
 	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
@@ -174,7 +179,11 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
 		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
-	isDue = wasInterrupted || bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r))
+	// Unlike a bug, a held wait has stopped no other branch. Those keep their tickets, because one of them may still read the signal.
+	if heldWait != nil && bug == nil && !isDue {
+		r.Blocked = a.blockedState(heldWait)
+		r.Failing = heldWait.toFailing(r.Blocked.Since)
+	}
 	return isDue, a.clean.endsCleanLocked(a.failure != nil)
 }
 

@@ -31,6 +31,7 @@ type savedCheckpoint struct {
 	Kind          string             `json:"kind"`
 	Message       string             `json:"error,omitempty"`
 	Data          payload            `json:"data,omitzero"`
+	Read          payload            `json:"read,omitzero"`
 	Signal        int64              `json:"signal,omitempty"`
 	StreamAttempt int64              `json:"stream_attempt,omitempty"`
 	Attempts      int                `json:"attempts,omitempty"`

@@ -19,7 +19,7 @@ type Source interface{ source() source }
 // OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
 // same T for the WaitForSignal or Answer that reads it. A request of Engine.Ask that does not decode is rejected and dropped.
 func OnSignal[T any](name string) Source {
-	return source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+	return source{signalName: name, reader: readerOf[T]{}}
 }
 
 // Select suspends the run until one of the sources is ready, and returns its index. It consumes nothing: call WaitForSignal or
@@ -76,9 +76,9 @@ func (c *Context) selectSource(name string, w waitCall, sources []Source) (int, 
 
 // source is a signal or a child that a call waits for. A nil *Child has the zero source, which validate rejects.
 type source struct {
-	signalName          string
-	checkPayloadDecodes func(*Engine, payload) error
-	child               *childRef
+	signalName string
+	reader     signalReader
+	child      *childRef
 }
 
 func (s source) source() source { return s }
@@ -92,7 +92,7 @@ func (s source) name() string {
 
 func (s source) validate(c *Context, field string) error {
 	switch {
-	case s.checkPayloadDecodes != nil:
+	case s.reader != nil:
 		return validateName(field+".name", s.signalName)
 	case s.child == nil:
 		return invalid(field, "must not be nil")

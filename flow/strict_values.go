@@ -42,7 +42,7 @@ func decodeInput[In any](c *Context, input payload) In {
 }
 
 // decodeCheckpoint decodes the value of cp. It returns a bug if the value does not decode, or if a.values is set and decoding would lose a
-// JSON member. Signals may lose members, because a webhook usually sends more fields than the workflow declares.
+// JSON member. Of a signal, only the members that the run has read count.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
 	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses a run that is undoing, so name another remedy
@@ -55,7 +55,11 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if err != nil {
 		return v, decodeBug(subject, err)
 	}
-	if a.values == nil || cp.Kind == runlog.KindSignal {
+	stored := cp.Data
+	if cp.Kind == runlog.KindSignal {
+		stored = cp.Read
+	}
+	if a.values == nil || cp.Kind == runlog.KindSignal && stored.Size() == 0 {
 		return v, nil
 	}
 	key := checkedValue{cp, reflect.TypeFor[T]()}
@@ -63,7 +67,7 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if _, isChecked := a.values.wholeValues.Load(key); isOwn || isChecked {
 		return v, nil
 	}
-	if err = lostMemberBug(a, cp.Data, v, subject, ""); err == nil {
+	if err = lostMemberBug(a, stored, v, subject, ""); err == nil {
 		a.values.wholeValues.Store(key, true)
 	}
 	return v, err
@@ -101,11 +105,10 @@ func checkActionValues[In, Out any](a *activation, record, result *checkpoint) (
 
 // lostMemberBug returns a bug if decoded lacks a member of stored. The error omits the member's value, which Config.Codec may encrypt.
 func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, remedy string) error {
-	before, after, err := a.toComparableJSON(unpackPayload(stored), decoded)
+	path, isLost, err := findLostMember(a, stored, decoded)
 	if err != nil {
-		return bugf("%s cannot be encoded again as %v: %v", subject, reflect.TypeFor[T](), err)
+		return bugf("%s %v", subject, err)
 	}
-	path, isLost := codec.FindLostMember(before, after, reflect.TypeFor[T]())
 	if !isLost {
 		return nil
 	}
@@ -113,6 +116,16 @@ func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, rem
 		"If the field was renamed or removed, restore it under that name until its runs have finished. Other runs may have stored a new "+
 		"name, so keep that field too, and use the one that is set. "+
 		"If this is an older engine in a rolling deploy, a newer one continues the run.%s", subject, path, reflect.TypeFor[T](), remedy)
+}
+
+// findLostMember returns the path of a member of stored that decoded lacks.
+func findLostMember[T any](a *activation, stored payload, decoded T) (path string, isLost bool, _ error) {
+	before, after, err := a.toComparableJSON(unpackPayload(stored), decoded)
+	if err != nil {
+		return "", false, fmt.Errorf("cannot be encoded again as %v: %w", reflect.TypeFor[T](), err)
+	}
+	path, isLost = codec.FindLostMember(before, after, reflect.TypeFor[T]())
+	return path, isLost, nil
 }
 
 // toComparableJSON returns a stored value and the encoding of its decoded form. after is nil if the value has no members to compare.

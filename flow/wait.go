@@ -14,7 +14,8 @@ import (
 // The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout takes any
 // unread signal without waiting. A signal that was sent before the deadline, by the sender's clock, takes precedence over a timeout.
 // A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals. A signal also takes
-// precedence over a cancellation, but under Options.Strict only if the signal came first.
+// precedence over a cancellation, but under Options.Strict only if the signal came first. Context.GuardSignals keeps the wait from ending
+// past a signal that it cannot read.
 //
 // For a signal from Workflow.SignalWithStart in a cancelled run, see docs/flow-reference.md#starting-over.
 //
@@ -30,15 +31,10 @@ func receiveSignal[T any](c *Context, caller, name string, timeout time.Duration
 	c.blockIfInvalid(caller, validateName("name", name))
 	c.signalWaitCounts = withKey(c.signalWaitCounts, name, c.signalWaitCounts[name]+1)
 	w := c.newTimedWait(runformat.SignalCall(name, c.signalWaitCounts[name]), timeout)
-	w.signalSource = source{signalName: name, checkPayloadDecodes: checkPayloadDecodes[T]}
+	w.signalSource = source{signalName: name, reader: readerOf[T]{}}
 	cp := c.replayOrWait(w)
 	v, err = decodeCallResult[T](c, cp, c.deliverCheckpointError(cp, name))
 	return v, cp.Signal, err
-}
-
-func checkPayloadDecodes[T any](e *Engine, p payload) error {
-	_, err := decodeAs[T](e, p)
-	return err
 }
 
 func (c *Context) newTimedWait(name string, timeout time.Duration) waitCall {
@@ -109,20 +105,26 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	a.addSelectSources(w, state.Since)
 	for ; ; isNew = false {
 		changed := a.branches.nextChangeChannel()
-		if cp := c.checkWait(w, state, isNew); cp != nil {
+		cp, isHeld := c.checkWait(w, state, isNew)
+		if cp != nil {
 			c.yieldIfDue()
 			cp = c.storeCheckpoint(c.stampCheckpoint(cp, state.Since))
 			a.removeSelectSources(w)
+			a.signals.wakeHeldWaits(cp)
 			return cp
 		}
-		if !c.park(parkedInWait, changed, state.Until) {
+		until := state.Until
+		if isHeld { // the deadline may have passed, and the branch would then spin
+			until = time.Time{}
+		}
+		if !c.park(parkedInWait, changed, until) {
 			c.stop()
 		}
 	}
 }
 
-// checkWait returns the outcome of a wait, or nil if it has none yet.
-func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint {
+// checkWait returns the outcome of a wait, or nil if it has none yet. isHeld means that only GuardSignals keeps the wait from ending.
+func (c *Context) checkWait(w waitCall, state callState, isNew bool) (_ *checkpoint, isHeld bool) {
 	a := c.activation
 	// Before reporting a timeout, require a read of the run from the deadline or later. An older read could lack a signal that came in time.
 	var notBefore time.Time
@@ -136,9 +138,19 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) *checkpoint
 	isLate := func(at time.Time) bool {
 		return !state.Until.IsZero() && !at.Before(state.Until) && (w.isDeadlineFixed || !isNew && at.After(state.Since))
 	}
-	switch cp := c.checkSources(r, w, isLate); {
-	case cp != nil:
-		return cp
+	if cp := c.checkSources(r, w, isLate); cp != nil {
+		return cp, false
+	}
+	cp := c.checkCancelAndDeadline(r, w, isOver)
+	if cp != nil && !w.isSleep() && a.signals.holdWait(r, w.name, isLate, cp.Kind == runlog.KindCancelled) {
+		return nil, true
+	}
+	return cp, false
+}
+
+// checkCancelAndDeadline returns the outcome of a wait that has no ready source, or nil if the wait continues.
+func (c *Context) checkCancelAndDeadline(r *run, w waitCall, isOver bool) *checkpoint {
+	switch {
 	case c.mustCancel(r, w.name):
 		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
 	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // in a cancelled run, skip a sleep added by a deploy, or it delays compensation
@@ -158,7 +170,8 @@ func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) 
 		return c.checkSelect(r, w, isLate)
 	}
 	if s, ok := c.activation.signals.nextSignal(c, r, w.name, w.signalSource, isLate); ok {
-		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Signal: s.Number, SentAt: s.At}
+		read := w.signalSource.reader.readPart(c.activation, s.Payload)
+		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Read: read, Signal: s.Number, SentAt: s.At}
 	}
 	return nil
 }

@@ -181,7 +181,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal_receive.go",
-		Old: "err := w.checkPayloadDecodes(a.Engine, s.Payload)",
+		Old: "err := w.reader.check(a, s.Payload, isGuarded)",
 		New: "var err error",
 	},
 	{

@@ -1,6 +1,7 @@
 package runlog
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"time"
@@ -65,8 +66,9 @@ func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 type Checkpoint struct {
 	Name, Kind, Message string
 	Data                runformat.Payload
-	Signal              int64 // the sequence number of the signal that the call consumed
-	StreamAttempt       int64 // the Item.Attempt of the items that belong to this outcome; 0 if there are none
+	Read                runformat.Payload // the part of a signal's Data that a strict run has read; zero if it is not checked
+	Signal              int64             // the sequence number of the signal that the call consumed
+	StreamAttempt       int64             // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
 	At                  time.Time
 	SentAt              time.Time // when Signal was sent; zero if an earlier release sent or consumed it
@@ -93,7 +95,8 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 		return bsoncore.AppendStringElement(bsoncore.AppendStringElement(id, "run", g.Run), "name", cp.Name)
 	})
 	doc = bsoncore.AppendStringElement(doc, "kind", cp.Kind)
-	doc = appendPayload(doc, cp.Data)
+	doc = appendPayload(doc, "data", cp.Data)
+	doc = cp.appendRead(doc)
 	if cp.StreamAttempt != 0 {
 		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.StreamAttempt)
 	}
@@ -125,13 +128,28 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.Duration)), start)
 }
 
-// appendPayload appends the field "data", unless p is zero.
-func appendPayload(doc []byte, p runformat.Payload) []byte {
+// appendRead appends the field "read". It is true if the run has read the whole payload, so that the document has only one copy of that.
+func (cp *Checkpoint) appendRead(doc []byte) []byte {
+	if cp.Read.Size() > 0 && cp.Read.JSON == cp.Data.JSON && bytes.Equal(cp.Read.Binary, cp.Data.Binary) {
+		return bsoncore.AppendBooleanElement(doc, "read", true)
+	}
+	return appendPayload(doc, "read", cp.Read)
+}
+
+func parseRead(read bson.RawValue, data runformat.Payload) runformat.Payload {
+	if isWhole, _ := read.BooleanOK(); isWhole {
+		return data
+	}
+	return parsePayload(read)
+}
+
+// appendPayload appends the field, unless p is zero.
+func appendPayload(doc []byte, field string, p runformat.Payload) []byte {
 	switch {
 	case p.JSON != "":
-		return bsoncore.AppendStringElement(doc, "data", p.JSON)
+		return bsoncore.AppendStringElement(doc, field, p.JSON)
 	case p.Binary != nil:
-		return bsoncore.AppendBinaryElement(doc, "data", bson.TypeBinaryGeneric, p.Binary)
+		return bsoncore.AppendBinaryElement(doc, field, bson.TypeBinaryGeneric, p.Binary)
 	}
 	return doc
 }
@@ -156,6 +174,7 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
 	sentAt, _ := doc.Lookup("sent_at").TimeOK()
 	cp.SentAt, cp.EarlierKey = sentAt.UTC(), text("key")
+	cp.Read = parseRead(doc.Lookup("read"), cp.Data)
 	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
 	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()
 	var reason string

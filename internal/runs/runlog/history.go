@@ -18,8 +18,9 @@ type History struct {
 	mu              sync.RWMutex
 	byName          map[string]*Checkpoint
 	consumedSignals map[int64]bool
-	begunItems      map[string]int // the highest Checkpoint.BegunItems, by MapName
-	LastSeq         int            // the highest Seq; read it only before the history is shared
+	lastConsumed    map[string]int64 // the highest number of a consumed signal, by the signal's name
+	begunItems      map[string]int   // the highest Checkpoint.BegunItems, by MapName
+	LastSeq         int              // the highest Seq; read it only before the history is shared
 	bytes           int
 	actionRecords   []*Checkpoint
 	keptSteps       map[string]bool
@@ -45,9 +46,11 @@ func (h *History) Add(cp *Checkpoint) (isNew bool) {
 		return false
 	}
 	h.byName, h.LastSeq = withKey(h.byName, cp.Name, cp), max(h.LastSeq, cp.Seq)
-	h.bytes += checkpointOverheadBytes + len(cp.Name) + len(cp.MapName) + len(cp.Message) + cp.Data.Size()
+	h.bytes += checkpointOverheadBytes + len(cp.Name) + len(cp.MapName) + len(cp.Message) + cp.Data.Size() + cp.Read.Size()
 	if cp.Signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.Signal, true)
+		name := runformat.ParseCall(cp.Name).Name
+		h.lastConsumed = withKey(h.lastConsumed, name, max(h.lastConsumed[name], cp.Signal))
 	}
 	if cp.BegunItems > h.begunItems[cp.MapName] {
 		h.begunItems = withKey(h.begunItems, cp.MapName, cp.BegunItems)
@@ -93,6 +96,13 @@ func (h *History) HasConsumed(signal int64) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.consumedSignals[signal]
+}
+
+// LastConsumed returns the highest number among the signals with the given name that waits have taken, or 0.
+func (h *History) LastConsumed(name string) int64 {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return h.lastConsumed[name]
 }
 
 // HasConsumedAnyUpTo reports whether a wait has taken a signal whose number is at most last.

@@ -84,7 +84,7 @@ func (i Item) appendFields(doc []byte) []byte {
 	if i.Discard {
 		return bsoncore.AppendBooleanElement(doc, "discard", true)
 	}
-	return appendPayload(doc, i.Data)
+	return appendPayload(doc, "data", i.Data)
 }
 
 // chunkPosition returns the first position of a chunk's document. ok is false for a checkpoint.

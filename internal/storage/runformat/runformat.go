@@ -49,7 +49,7 @@ func QueuePrefix(queue string) string {
 // State holds the fields of a run's snapshot that follow mongostore.Header. Unexported names in its comments are functions of package flow.
 //
 // A signal whose payload did not decode moves from Signals to DroppedSignals if it is a request, or if a new signal needs its
-// space.
+// space. Engine.DiscardSignals moves signals there too.
 //
 // A run is clean if every attempt that has begun has a stored outcome. Only then may a cancellation skip the run's next step. A run
 // is clean while CleanVersion equals its version. A suspended run that is not blocked is normally clean too; see isClean.
@@ -58,7 +58,7 @@ type State struct {
 	StartedAt      time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
 	Result         Payload           `json:"result,omitzero"`
 	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first
-	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest undecodable ones; see dropSignal
+	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest ones; see dropSignal
 	LastSignal     int64             `json:"last_signal,omitempty"`
 	Cancel         bool              `json:"cancel,omitempty"`
 	Wakeups        int64             `json:"wakeups,omitempty"`        // raised to keep an activation from suspending the run
@@ -258,6 +258,9 @@ type Signal struct {
 	// older signals, but the Cancel of an earlier release does not. Without this field, such an older signal would restart a cancelled
 	// run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
+	// Superseded means that the run has read a later signal with this name, so that this one holds no wait after GuardSignals. The checkpoint
+	// of that later signal shows the same, but ContinueAsNew drops it.
+	Superseded bool `json:"superseded,omitempty"`
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.

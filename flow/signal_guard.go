@@ -1,0 +1,110 @@
+package flow
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// GuardSignals keeps the run from timing out or being cancelled past a signal that came in time, such as a misspelt or malformed one. Call
+// it first, after Version. It needs Options.Strict, and otherwise blocks the run.
+//
+// From then on, WaitForSignal, Answer, Select and SelectUntil return neither ErrTimeout nor ErrCancelled while the run has an unread signal
+// of any name that was sent before the wait's deadline and before that cancellation. The wait is held instead. Unless another branch reads
+// the signal, the run is blocked until a deploy, a corrected signal or Engine.DiscardSignals lets it continue.
+//
+// A payload with a member that the reader's type would lose counts as one that does not decode. A signal that does not decode holds no wait
+// once the run has read a later one with its name. An unanswered request of Engine.Ask never holds a wait.
+//
+// The names in except are exempt from the guard. List each signal that may arrive before its stage, that the workflow ignores, or that has
+// more members than its reader.
+//
+// The guard applies to all branches, and a later call replaces except. It stores nothing, so a deploy may add or remove it. See
+// docs/flow/signals.md#guarding-signals.
+func (c *Context) GuardSignals(except ...string) {
+	c.beginExclusiveUse()
+	defer c.endExclusiveUse()
+	a := c.activation
+	if !a.opts.Strict {
+		c.stopIf(bugf("GuardSignals needs Options.Strict; set that option, or remove the call"))
+	}
+	for i, name := range except {
+		c.blockIfInvalid("GuardSignals", validateName(fmt.Sprintf("except[%d]", i), name))
+	}
+	a.signals.guard.Store(&signalGuard{except: slices.Clone(except)})
+}
+
+// signalGuard holds the arguments of GuardSignals. A nil signalGuard covers no signal.
+type signalGuard struct{ except []string }
+
+func (g *signalGuard) covers(name string) bool { return g != nil && !slices.Contains(g.except, name) }
+
+// holdWait reports whether an unread signal keeps the named wait from ending, and records that for blockingBugLocked. isCancel means that
+// the wait would return ErrCancelled.
+func (st *signalState) holdWait(r *run, wait string, isLate func(time.Time) bool, isCancel bool) (isHeld bool) {
+	a := st.activation
+	guard := st.guard.Load()
+	i := slices.IndexFunc(r.Signals, func(s signal) bool {
+		isTimely := !isLate(s.At) && (!isCancel || r.precedesCancellation(s))
+		return guard.covers(s.Name) && isTimely && !a.history.HasConsumed(s.Number) && !st.isSuperseded(s) && !r.IsRequest(s)
+	})
+	if i >= 0 {
+		a.locked(func() { st.holdersByWait = withKey(st.holdersByWait, wait, r.Signals[i].Number) })
+	}
+	return i >= 0
+}
+
+// precedesCancellation reports whether s was stored before r was cancelled. It reports true if the order is unknown, because an earlier
+// release has cancelled r.
+func (r *run) precedesCancellation(s signal) bool {
+	first := r.CurrentCancellation().FirstLaterSignal
+	return first == 0 || s.Number < first
+}
+
+// isSuperseded reports whether the run has read a later signal with the name of s. Its sender has then corrected s.
+func (st *signalState) isSuperseded(s signal) bool {
+	return s.Superseded || s.Number < st.activation.history.LastConsumed(s.Name)
+}
+
+// wakeHeldWaits makes the held waits check again if the wait of cp has taken a signal.
+func (st *signalState) wakeHeldWaits(cp *checkpoint) {
+	if cp.Signal != 0 && st.guard.Load() != nil {
+		st.activation.branches.wakeParked()
+	}
+}
+
+// blockingBugLocked returns the bug that blocks a run with a held wait, or nil. isOutdated means that a signal no longer holds its wait, so
+// that the run needs another activation instead. Call it after applyLocked, once all branches have stopped.
+func (st *signalState) blockingBugLocked(r *run) (bug *bugError, isOutdated bool) {
+	a := st.activation
+	for _, wait := range slices.Sorted(maps.Keys(st.holdersByWait)) {
+		if a.history.Get(wait) != nil {
+			continue
+		}
+		i := slices.IndexFunc(r.Signals, func(s signal) bool { return s.Number == st.holdersByWait[wait] })
+		if i < 0 || r.Signals[i].Superseded {
+			return nil, true
+		}
+		if bug == nil {
+			bug = heldWaitBug(r.DefinitionID, wait, r.Signals[i])
+		}
+	}
+	return bug, false
+}
+
+// heldWaitBug returns the error of a run that s blocks. causes.ParseDifference reads it. The error omits s.Error, which can quote the
+// payload.
+func heldWaitBug(workflow, wait string, s signal) *bugError {
+	remedy := "If a deploy has renamed the signal, read both names; see docs/flow/signals.md#renaming-a-signal. " +
+		"If the signal is early or repeated, or the workflow ignores it, pass its name to GuardSignals. " +
+		"If the sender has misspelt it, supply the right signal with the commands pause, signal, backdate and resume, and discard the other."
+	if s.Error != "" {
+		remedy = "If the reader's type is wrong, fix it or roll back: the payload does not decode, or has a member that the type would lose. " +
+			"Engine.Describe and the command show give the reason. To ignore further members, pass the signal's name to GuardSignals. " +
+			"If the payload is wrong, supply the right one with the commands pause, signal, backdate and resume."
+	}
+	const format = "workflow %q holds the wait %q, because the signal %q is unread\n%s " +
+		"To let the wait time out or be cancelled, call Engine.DiscardSignals or the command discard-signals."
+	return &bugError{message: fmt.Sprintf(format, workflow, wait, s.Name, remedy)}
+}

@@ -1,0 +1,472 @@
+package flow_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func guardSignals(except ...string) call {
+	return func(c *flow.Context) error { c.GuardSignals(except...); return nil }
+}
+
+// awaitAs waits for a signal, and has its payload as an effect.
+func awaitAs[T any](s *rewindSaga, name string) call {
+	return func(c *flow.Context) error {
+		v, err := flow.WaitForSignal[T](c, name, parcelTimeout)
+		if err != nil {
+			return err
+		}
+		return s.step(fmt.Sprint(v))(c)
+	}
+}
+
+// sendJSON stores a signal, but does not execute the run.
+func (s *rewindSaga) sendJSON(name, payload string) {
+	s.t.Helper()
+	require.NoError(s.t, s.e.Signal(s.ctx(), "r", name, json.RawMessage(payload), ""))
+}
+
+func (s *rewindSaga) discard(name string) {
+	s.t.Helper()
+	require.NoError(s.t, s.operator.DiscardSignals(s.ctx(), "r", name))
+	s.drain(s.e)
+}
+
+// requireNoAlert also catches a block that has ended by itself.
+func (s *rewindSaga) requireNoAlert(status string, effects ...string) {
+	s.t.Helper()
+	s.requireOutcome(status, effects...)
+	require.NotContains(s.t, s.log.String(), "blocks the run")
+}
+
+func heldBy(wait, signal string) string {
+	return fmt.Sprintf("workflow \"w\" holds the wait %q, because the signal %q is unread\n", wait, signal)
+}
+
+func TestGuardBlocksInsteadOfRefundingAShippedOrder(t *testing.T) {
+	strictTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), s.charge("book"), awaitParcel)
+		s.sendJSON("shiped", `"secret"`)
+
+		s.advance(parcelTimeout - time.Second)
+		s.requireNoAlert("WAITING", "charge book")
+
+		s.advance(time.Second)
+		s.requireBlocked(heldBy("signal shipped#1", "shiped"), "charge book")
+		require.Contains(t, s.log.String(), "a bug blocks the run")
+		require.NotContains(t, s.log.String(), "secret")
+		stats, err := s.e.Stats(s.ctx())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, stats.Blocked)
+
+		require.NoError(t, s.operator.Resume(s.ctx(), "r"))
+		s.advance(time.Hour)
+		s.requireBlocked(heldBy("signal shipped#1", "shiped"), "charge book")
+
+		s.discard("shiped")
+		s.requireOutcome("FAILED", "charge book", "refund book")
+	})
+}
+
+func TestGuardHoldsEveryWayToEndAWait(t *testing.T) {
+	type ending struct {
+		wait    func(source flow.Source, until time.Time) call
+		name    string
+		timeout time.Duration // of the run
+		cancels bool
+	}
+	selectFor := func(timeout time.Duration) func(flow.Source, time.Time) call {
+		return func(source flow.Source, _ time.Time) call {
+			return func(c *flow.Context) error { _, err := flow.Select(c, "news", timeout, source); return err }
+		}
+	}
+	selectUntil := func(source flow.Source, until time.Time) call {
+		return func(c *flow.Context) error { _, err := flow.SelectUntil(c, "news", until, source); return err }
+	}
+	strictCases(t, map[string]ending{
+		"Select":        {wait: selectFor(time.Hour), name: "select news"},
+		"SelectUntil":   {wait: selectUntil, name: "select news"},
+		"run's timeout": {wait: selectFor(0), name: "select news", timeout: time.Hour},
+		"Cancel":        {wait: selectFor(0), name: "select news", cancels: true},
+	}, func(t *testing.T, s *rewindSaga, tc ending) {
+		until := s.clock.Now().Add(time.Hour)
+		s.deploy(guardSignals(), s.charge("book"), tc.wait(flow.OnSignal[int]("shipped"), until), keepActions)
+		_, err := s.w.Start(s.ctx(), "r", 0, flow.StartOptions{Timeout: tc.timeout})
+		require.NoError(t, err)
+		s.drain(s.e)
+		s.sendJSON("shipped", `"parcel-7"`)
+		if tc.cancels {
+			s.cancel()
+		}
+		s.advance(2 * time.Hour)
+		s.requireBlocked(heldBy(tc.name, "shipped")+"If the reader's type is wrong", "charge book")
+
+		s.deploy(guardSignals(), s.charge("book"), tc.wait(flow.OnSignal[string]("shipped"), until), keepActions)
+		s.advance(time.Minute)
+		s.requireOutcome("DONE", "charge book")
+	})
+}
+
+func TestGuardHoldsAnAnswerAndAPoll(t *testing.T) {
+	strictCases(t, map[string]call{
+		"Answer": func(c *flow.Context) error { return flow.Answer(c, "shipped", time.Hour, func(int) int { return 0 }) },
+		"poll":   func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "shipped", -1); return err },
+	}, func(t *testing.T, s *rewindSaga, wait call) {
+		s.begin(guardSignals(), sleepFor("first", time.Hour), wait)
+		s.sendJSON("shiped", "7")
+		s.advance(time.Hour)
+		s.requireCheckpoints("sleep first")
+		s.advance(time.Hour)
+		s.advance(time.Hour)
+		s.requireBlocked(heldBy("signal shipped#1", "shiped"))
+	})
+}
+
+// The cases are the mistakes after which an unguarded run continues as if nothing had happened.
+func TestGuardBlocksAfterEachMistake(t *testing.T) {
+	type mistake struct {
+		deployed      func(*rewindSaga) call
+		name, payload string
+		unguarded     []string
+	}
+	awaitCents := func(s *rewindSaga) call { return awaitAs[centsBill](s, "paid") }
+	refunded := []string{"charge book", "refund book"}
+	mistakes := map[string]mistake{
+		"retyped field": {func(s *rewindSaga) call { return awaitAs[struct{ Cents string }](s, "paid") }, "paid", `{"Cents":42}`, refunded},
+		"wrong payload": {awaitCents, "paid", `{"Cents":"42"}`, refunded},
+		"renamed field": {
+			func(s *rewindSaga) call { return awaitAs[renamedBill](s, "paid") }, "paid", `{"Cents":42}`, []string{"charge book", "{0}"},
+		},
+		"misspelt name": {awaitCents, "payed", `{"Cents":42}`, refunded},
+		"wait kept under HasCall": {func(s *rewindSaga) call {
+			return func(c *flow.Context) error {
+				if c.HasCall("signal paid#1") {
+					return awaitCents(s)(c)
+				}
+				return awaitAs[centsBill](s, "settled")(c)
+			}
+		}, "settled", `{"Cents":42}`, refunded},
+	}
+	play := func(s *rewindSaga, tc mistake, first call) {
+		s.begin(first, s.charge("book"), awaitCents(s))
+		s.sendJSON(tc.name, tc.payload)
+		s.deploy(first, s.charge("book"), tc.deployed(s))
+		s.advance(parcelTimeout)
+	}
+	t.Parallel()
+	t.Run("guarded", func(t *testing.T) {
+		strictCases(t, mistakes, func(t *testing.T, s *rewindSaga, tc mistake) {
+			play(s, tc, guardSignals())
+			s.requireBlocked(heldBy("signal paid#1", tc.name), "charge book")
+		})
+	})
+	for name, first := range map[string]call{"unguarded": inOrder(), "listed": guardSignals("paid", "payed", "settled")} {
+		t.Run(name, func(t *testing.T) {
+			strictCases(t, mistakes, func(t *testing.T, s *rewindSaga, tc mistake) {
+				play(s, tc, first)
+				require.Equal(t, tc.unguarded, s.effects.all())
+				require.NotContains(t, s.log.String(), "blocks the run")
+			})
+		})
+	}
+}
+
+func TestHeldWaitReadsBothNames(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), s.charge("book"), awaitParcel)
+		s.sendJSON("dispatched", "7")
+		s.advance(parcelTimeout)
+		s.requireBlocked("docs/flow/signals.md#renaming-a-signal", "charge book")
+
+		s.deploy(guardSignals("dispatched"), s.charge("book"), func(c *flow.Context) error {
+			err := awaitParcel(c)
+			if errors.Is(err, flow.ErrTimeout) {
+				_, err = flow.WaitForSignal[int](c, "dispatched", -1)
+			}
+			return err
+		})
+		s.advance(time.Minute)
+
+		s.requireOutcome("DONE", "charge book")
+	})
+}
+
+func TestHeldWaitTakesABackdatedSignal(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), s.charge("book"), awaitAs[int](s, "shipped"), orIgnoreTimeout(awaitAs[int](s, "returned")))
+		sentAt := s.clock.Now()
+		s.sendJSON("shipped", `"seven"`)
+		s.advance(parcelTimeout + time.Hour)
+
+		s.sendJSON("shipped", "7")
+		s.drain(s.e)
+		s.requireBlocked(heldBy("signal shipped#1", "shipped"), "charge book")
+
+		s.pause("r")
+		require.NoError(t, runquery.ControlOf(s.operator).Backdate(s.ctx(), "r", "shipped", sentAt))
+		s.proceed()
+		s.advance(parcelTimeout)
+		s.requireOutcome("DONE", "charge book", "7")
+	})
+}
+
+func orIgnoreTimeout(wait call) call {
+	return func(c *flow.Context) error {
+		if err := wait(c); !errors.Is(err, flow.ErrTimeout) {
+			return err
+		}
+		return nil
+	}
+}
+
+func TestCorrectedSignalHoldsNoWaitInALaterPeriod(t *testing.T) {
+	strictTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(awaitAs[int](s, "shipped"), continueAsNew) // the guard comes with a later deploy
+		s.sendJSON("shipped", `"seven"`)
+		s.sendJSON("shipped", "7")
+		s.drain(s.e)
+
+		s.deploy(guardSignals(), awaitAs[int](s, "shipped"), continueAsNew)
+		s.advance(parcelTimeout)
+
+		s.requireNoAlert("FAILED", "7")
+	})
+}
+
+func TestRejectedSignalAfterTheCorrectionStillHolds(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), awaitAs[int](s, "shipped"), awaitParcel)
+		s.sendJSON("shipped", "7")
+		s.sendJSON("shipped", `"eight"`)
+		s.drain(s.e)
+		s.advance(parcelTimeout)
+		s.requireBlocked(heldBy("signal shipped#2", "shipped"), "7")
+	})
+}
+
+func TestGuardIgnoresSignalsThatAreNotTimely(t *testing.T) {
+	strictCases(t, map[string]func(*rewindSaga){
+		"late": func(s *rewindSaga) {
+			s.clock.Advance(parcelTimeout)
+			s.sendJSON("shiped", "7")
+		},
+		"after Cancel": func(s *rewindSaga) {
+			require.NoError(s.t, s.e.Cancel(s.ctx(), "r"))
+			s.sendJSON("shiped", "7")
+		},
+		"unanswered request": func(s *rewindSaga) {
+			s.storeRequest("price", 7)
+			s.clock.Advance(parcelTimeout)
+		},
+	}, func(t *testing.T, s *rewindSaga, send func(*rewindSaga)) {
+		s.begin(guardSignals(), s.charge("book"), awaitParcel)
+		send(s)
+		s.drain(s.e)
+		require.Equal(t, []string{"charge book", "refund book"}, s.effects.all())
+		require.NotContains(t, s.log.String(), "blocks the run")
+	})
+}
+
+// storeRequest calls Ask, and abandons the call once the run has the request.
+func (s *rewindSaga) storeRequest(name string, payload any) {
+	ctx, cancel := context.WithCancel(s.ctx())
+	asked := make(chan error)
+	go func() { asked <- s.operator.Ask(ctx, "r", name, payload, "key", nil) }()
+	for snapshotFields(s.fixture, s.e, "r")["requests"] == nil {
+		time.Sleep(time.Millisecond)
+	}
+	cancel()
+	require.ErrorIs(s.t, <-asked, context.Canceled)
+}
+
+func TestHeldWaitEndsOnceAnotherBranchHasReadTheSignal(t *testing.T) {
+	strictCases(t, map[string]bool{"poll": false, "cancelled wait": true}, func(t *testing.T, s *rewindSaga, cancels bool) {
+		timeout := -time.Second
+		want := flow.ErrTimeout
+		if cancels {
+			timeout = 0
+			want = flow.ErrCancelled
+		}
+		held := func(c *flow.Context) error {
+			if _, err := flow.WaitForSignal[int](c, "stop", timeout); !errors.Is(err, want) {
+				return fmt.Errorf("the wait has returned %w", err)
+			}
+			return nil
+		}
+		reader := inOrder(s.payment("slow"), awaitParcel)
+		s.deploy(guardSignals(), s.payment("first"), inParallel(held, reader))
+		s.replies.Store("first", func() error {
+			s.expectNoError(s.e.Signal(s.ctx(), "r", "shipped", 7, ""))
+			if cancels {
+				s.expectNoError(s.e.Cancel(s.ctx(), "r"))
+			}
+			s.clock.Advance(2 * time.Second) // so that the next call reads the run
+			return nil
+		})
+		start(s.fixture, s.w, "r", 0)
+		s.drain(s.e)
+		s.requireNoAlert("DONE", "first", "slow")
+	})
+}
+
+func TestBranchOfABlockedRunGetsItsSlotAndReadsTheSignal(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
+	opts := flow.Options{Strict: true, Limits: map[string]flow.Limit{"api": {Total: flow.Quota{Rate: 1, Per: time.Hour}}}}
+	s := rewindSagaOn(newFixtureFor(t, mongotest.AnyServer(t), "flow with limits", opts))
+	s.opts = opts
+	ticket := flow.StepOptions{Ticket: flow.Ticket{Limit: "api"}}
+	poll := func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "stop", time.Minute); return err }
+	s.begin(guardSignals(), inParallel(orIgnoreTimeout(poll), inOrder(s.request("a", ticket), s.request("b", ticket), awaitParcel)))
+	s.sendJSON("shipped", "7")
+
+	s.clock.RunFor(t, 5*time.Minute, s.e)
+	s.requireBlocked(heldBy("signal stop#1", "shipped"), "a")
+	require.Len(t, snapshotFields(s.fixture, s.e, "r")["tickets"], 1)
+
+	s.advance(time.Hour)
+	s.clock.RunFor(t, 2*time.Minute, s.e)
+	s.requireOutcome("DONE", "a", "b")
+}
+
+func TestGuardedWaitTakesAStartSignalThatPrecedesTheTimeout(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.deploy(guardSignals(), s.charge("book"), awaitParcel)
+		opts := flow.StartOptions{Timeout: time.Hour}
+		_, err := s.w.Start(s.ctx(), "r", 0, opts)
+		require.NoError(t, err)
+		s.drain(s.e)
+		_, err = s.w.SignalWithStart(s.ctx(), "r", 0, "shipped", 7, "", opts)
+		require.NoError(t, err)
+
+		s.advance(2 * time.Hour)
+
+		s.requireNoAlert("DONE", "charge book")
+	})
+}
+
+func TestGuardRejectsARequestThatWouldLoseAMember(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), func(c *flow.Context) error {
+			return flow.Answer(c, "pay", 0, func(bill renamedBill) int { return bill.Amount })
+		})
+		s.run(s.e)
+
+		err := s.e.Ask(s.ctx(), "r", "pay", centsBill{42}, "first", nil)
+		require.ErrorIs(t, err, mongostore.ErrInvalid)
+		require.ErrorContains(t, err, lostCents)
+
+		var reply int
+		require.NoError(t, s.e.Ask(s.ctx(), "r", "pay", renamedBill{42}, "second", &reply))
+		require.Equal(t, 42, reply)
+	})
+}
+
+func TestGuardAcceptsAnyMemberForAnUntypedReader(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), awaitAs[any](s, "a"), func(c *flow.Context) error {
+			_, err := flow.WaitForSignal[json.RawMessage](c, "b", 0)
+			return err
+		})
+		s.sendJSON("a", `{"x":1}`)
+		s.sendJSON("b", `{"x":1}`)
+		s.drain(s.e)
+		s.requireNoAlert("DONE", "map[x:1]")
+	})
+}
+
+func TestLaterGuardReplacesTheList(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals("early"), orIgnoreTimeout(awaitParcel), guardSignals(), inParallel(awaitParcel))
+		s.sendJSON("early", "1")
+		s.advance(parcelTimeout)
+		s.requireNoAlert("WAITING")
+		s.advance(parcelTimeout)
+		s.requireBlocked(heldBy("signal shipped#2", "early"))
+
+		s.deploy(orIgnoreTimeout(awaitParcel), inParallel(awaitParcel))
+		s.advance(time.Minute)
+		s.requireOutcome("FAILED")
+	})
+}
+
+func TestMisusedGuardBlocksTheRun(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals("a", ""), s.step("a"))
+		s.requireBlocked("except[1]")
+
+		s.opts.Strict = false
+		s.deploy(guardSignals(), s.step("a"))
+		s.advance(time.Minute)
+		s.requireBlocked("GuardSignals needs Options.Strict")
+	})
+}
+
+func TestDiscardSignalsDropsOnlyTheUnreadSignalsOfOneName(t *testing.T) {
+	strictTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(sleepFor("first", time.Hour), awaitAs[int](s, "item"), awaitParcel)
+		require.NoError(t, s.e.Signal(s.ctx(), "r", "item", 1, "webhook-1"))
+		s.sendJSON("other", "2")
+		s.sendJSON("item", "3")
+		s.storeRequest("item", 4)
+
+		s.discard("item")
+		s.requireUnchangedBy(func() { s.discard("item") })
+		require.NoError(t, s.e.Signal(s.ctx(), "r", "item", 1, "webhook-1"))
+
+		d := s.describe(s.e, "r")
+		dropped := flow.RejectedSignal{Name: "item", Error: "was discarded", At: s.clock.Now().UTC(), Dropped: true}
+		require.Equal(t, []flow.RejectedSignal{dropped, dropped}, d.RejectedSignals)
+		require.Equal(t, 2, d.UnreadSignals)
+		s.advance(time.Hour)
+		s.requireOutcome("WAITING", "4")
+	})
+}
+
+func TestSignalThatIsReadDuringItsDiscardIsNotListedAsDropped(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.replies.Store("slow", func() error { return s.operator.DiscardSignals(s.ctx(), "r", "item") })
+		s.deploy(func(c *flow.Context) error {
+			if len(s.effects.all()) > 1 && !c.HasCall("step slow") {
+				return awaitParcel(c)
+			}
+			return inOrder(s.request("slow"), awaitAs[int](s, "item"), continueAsNew)(c)
+		})
+		_, err := s.w.SignalWithStart(s.ctx(), "r", 0, "item", 7, "")
+		require.NoError(t, err)
+		s.drain(s.e)
+
+		wasRead := len(s.effects.all()) == 2 // unless the step has taken over a second
+		require.Equal(t, wasRead, len(s.describe(s.e, "r").RejectedSignals) == 0)
+	})
+}
+
+func TestDiscardSignalsErrors(t *testing.T) {
+	withSaga(t, func(t *testing.T, s *saga) {
+		s.begin()
+		require.ErrorIs(t, s.e.DiscardSignals(s.ctx(), "r", "a"), flow.ErrFinished)
+		require.ErrorIs(t, s.e.DiscardSignals(s.ctx(), "other", "a"), mongostore.ErrNotFound)
+		var invalid *mongostore.ValidationError
+		require.ErrorAs(t, s.e.DiscardSignals(s.ctx(), "", "a"), &invalid)
+		require.Equal(t, "id", invalid.Field)
+		require.ErrorAs(t, s.e.DiscardSignals(s.ctx(), "r", ""), &invalid)
+		require.Equal(t, "name", invalid.Field)
+		session, err := s.client.StartSession()
+		require.NoError(t, err)
+		defer session.EndSession(s.ctx())
+		require.NoError(t, session.StartTransaction())
+		require.ErrorIs(t, s.e.DiscardSignals(mongo.NewSessionContext(s.ctx(), session), "r", "a"), mongostore.ErrInvalid)
+	})
+}
