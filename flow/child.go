@@ -26,6 +26,7 @@ func RunChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In) (
 	if cp == nil {
 		cp = c.awaitChild(ch)
 	}
+	c.log.setMode(logIfNextCallIsNew)
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.deliverCheckpointError(cp, id), ch.idAndQueue))
 }
 

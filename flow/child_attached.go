@@ -50,6 +50,7 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
 	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.idAndQueue
+	c.log.setMode(logIfNextCallIsNew)
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.deliverCheckpointError(cp, call.Child), call))
 }
 

@@ -25,6 +25,7 @@ type Context struct {
 	mapItem              *mapItem // the innermost item of a Map to which the branch belongs, or nil
 	retriesPastTimeSlice bool     // the branch is still retrying a failing step although the activation's time slice is over
 	ignoresCancel        bool     // the current call is a step with IgnoreCancel
+	log                  branchLog
 	inCall               atomic.Bool
 	stopped              atomic.Bool
 }
@@ -179,6 +180,7 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 	if isDuplicate := c.markCallReached(name, cp); isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; %s", name, hint))
 	}
+	c.noteCallForLog(name, cp)
 }
 
 // handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, or an invented checkpoint in a dry run.

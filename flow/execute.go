@@ -19,7 +19,9 @@ func (a *activation) execute() outcome {
 		return a.runRootBranch((*Context).undoActions)
 	}
 	o := a.runRootBranch(func(root *Context) outcome {
+		root.log.setMode(a.logModeAtStart())
 		result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
+		root.log.writeUndecided()
 		root.checkVersionOnFirstCall()
 		hasSucceeded := err == nil || asContinueAsNew(err) != nil
 		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })

@@ -82,7 +82,9 @@ func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
 	inherited.signalWaitCounts, inherited.resumableFailures, inherited.passedActions = maps.Clone(c.signalWaitCounts), nil, nil
 	path := c.path + branchPath(strconv.Itoa(c.parallelCallCount)+"."+strconv.Itoa(index)+"/")
-	return &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
+	branch := &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
+	branch.log.inherit(&c.log)
+	return branch
 }
 
 // joinBranches merges the states of the ended branches into their parent c. If a branch has stopped instead of returning, c stops too.
@@ -95,6 +97,7 @@ func (c *Context) joinBranches(branches []*Context, allReturned bool) {
 	for _, branch := range branches {
 		c.join(branch.branchState)
 	}
+	c.log.join(branches)
 }
 
 // join merges the state of a returned branch into s. For each signal, it takes the higher count of waits. At most one branch can have

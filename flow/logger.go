@@ -1,0 +1,158 @@
+package flow
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// Logger returns Config.Logger with the run's ID as the attribute "run". The logger writes each line once, although the function is
+// replayed: it is silent in dry runs, and while the branch repeats code that has already run. It stores nothing, so a deploy may add or
+// remove lines anywhere. A crash or a shutdown may repeat a line.
+//
+// In a branch of Parallel, ForEach or Map, call Logger on that branch's Context. Logger is allowed in steps, where every attempt writes its
+// lines. The logger is safe for concurrent use.
+//
+// A line that follows the result of a child is written when the function makes its next call other than Child.Wait, or returns. At the end
+// of a branch, such a line thus appears once all branches have returned.
+func (c *Context) Logger() *slog.Logger {
+	return slog.New(replayHandler{c, c.activation.cfg.Logger.Handler()}).With("run", c.RunID())
+}
+
+// logMode says what happens to the lines of a branch. After Parallel or Map, the highest mode of the branches applies.
+type logMode int
+
+const (
+	logNothing logMode = iota // an earlier activation has executed this code
+	logAtOnce
+	// logIfNextCallIsNew applies if the previous call does not show whether this code has run. For example, a child stores its result itself,
+	// and the parent does not record that it has read that result.
+	logIfNextCallIsNew
+)
+
+// branchLog decides which lines of a branch are written. Steps may log from other goroutines, so it has a lock.
+type branchLog struct {
+	mu        sync.Mutex
+	mode      logMode
+	undecided []func() // each writes a line that was logged in the mode logIfNextCallIsNew
+}
+
+// logModeAfter returns the mode for the code that follows a call. cp is the checkpoint that the call had when the branch reached it.
+func (a *activation) logModeAfter(cp *checkpoint) logMode {
+	switch {
+	case cp == nil:
+		return logAtOnce
+	case cp.Resolved, !a.clean.beganClean: // an operator has stored cp, or its process may have crashed before the next line
+		return logIfNextCallIsNew
+	}
+	return logNothing
+}
+
+// logModeAtStart returns the mode for the code before the function's first call.
+func (a *activation) logModeAtStart() logMode {
+	if a.history.Count()+len(a.initial.Calls) == 0 {
+		return logAtOnce
+	}
+	return logNothing
+}
+
+// noteCallForLog writes the undecided lines if no activation has reached the named call before, and otherwise drops them.
+func (c *Context) noteCallForLog(name string, cp *checkpoint) {
+	for _, write := range c.log.takeUndecided() {
+		_, hasState := c.activation.initial.Calls[name]
+		if cp == nil && !hasState && runformat.ParseCall(name).Resumes == 0 {
+			write()
+		}
+	}
+	c.log.setMode(c.activation.logModeAfter(cp))
+}
+
+func (l *branchLog) currentMode() logMode {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mode
+}
+
+func (l *branchLog) setMode(mode logMode) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mode = mode
+}
+
+func (l *branchLog) addUndecided(lines ...func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.undecided = append(l.undecided, lines...)
+}
+
+func (l *branchLog) takeUndecided() []func() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lines := l.undecided
+	l.undecided = nil
+	return lines
+}
+
+func (l *branchLog) writeUndecided() {
+	for _, write := range l.takeUndecided() {
+		write()
+	}
+}
+
+// inherit prepares the log of a new branch. The first branch takes the parent's undecided lines, so that its first call decides on them.
+func (l *branchLog) inherit(parent *branchLog) {
+	l.setMode(parent.currentMode())
+	l.addUndecided(parent.takeUndecided()...)
+}
+
+// join continues the log after the branches have returned.
+func (l *branchLog) join(branches []*Context) {
+	mode := logNothing
+	for _, branch := range branches {
+		mode = max(mode, branch.log.currentMode())
+		l.addUndecided(branch.log.takeUndecided()...)
+	}
+	l.setMode(mode)
+}
+
+// replayHandler passes the lines of a branch to the user's handler, as the branch's mode allows.
+type replayHandler struct {
+	branch *Context
+	next   slog.Handler
+}
+
+func (h replayHandler) mode() logMode {
+	switch c := h.branch; {
+	case c.activation.dryRuns.isActive(), c.stopped.Load(): // a deferred line would otherwise appear each time that the run is suspended
+		return logNothing
+	case c.inCall.Load(): // a step is logging, or a branch with its parent's logger, whose lines are better repeated than lost
+		return logAtOnce
+	}
+	return h.branch.log.currentMode()
+}
+
+func (h replayHandler) Enabled(ctx context.Context, level slog.Level) bool {
+	return h.mode() != logNothing && h.next.Enabled(ctx, level)
+}
+
+func (h replayHandler) Handle(ctx context.Context, record slog.Record) error {
+	switch h.mode() {
+	case logAtOnce:
+		return h.next.Handle(ctx, record)
+	case logIfNextCallIsNew:
+		record = record.Clone()
+		h.branch.log.addUndecided(func() { _ = h.next.Handle(ctx, record) }) // slog.Logger ignores this error too
+	case logNothing:
+	}
+	return nil
+}
+
+func (h replayHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return replayHandler{h.branch, h.next.WithAttrs(attrs)}
+}
+
+func (h replayHandler) WithGroup(name string) slog.Handler {
+	return replayHandler{h.branch, h.next.WithGroup(name)}
+}
