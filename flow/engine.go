@@ -28,9 +28,10 @@ type Options struct {
 	// default is the queue without a name.
 	Queue string
 	// Strict keeps a deploy from changing what an unfinished run has done. If the new code would skip a stored call, or lose a field of a
-	// stored input or result, the run is blocked until the code is fixed. To check that, the engine calls the function in a dry run before
-	// each replay, so branches must not wait for each other. A branch also receives a cancellation before any signal or request that was sent
-	// later. Set Strict in every engine that executes the queue's runs. See docs/flow-reference.md#strict-runs.
+	// stored input, result or signal that it has read, the run is blocked until the code is fixed. To check that, the engine calls the
+	// function in a dry run before each replay, so branches must not wait for each other. A branch also receives a cancellation before any
+	// signal or request that was sent later. Set Strict in every engine that executes the queue's runs. See
+	// docs/flow-reference.md#strict-runs.
 	Strict bool
 	// Workers is the number of runs that this engine executes at once, up to 10,000. Suspended runs do not count.
 	// The default is 64.

@@ -40,6 +40,11 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: a checkpoint that does not decode is returned as an error", "tests/flow", "TestCheckpointThatNoLongerDecodesBlocksUntilRollback"},
 	{"flow: strict: a missed call does not block the run", "tests/flow", "TestStrictRunIsNotChargedTwiceAfterARename"},
 	{"flow: strict: a wait that is not pending is no stored call", "tests/flow", "TestStrictReportsAWaitThatWasRemovedBeforeItWasEnabled"},
+	{"flow: strict: a guarded wait times out past an unread signal", "tests/flow", "TestGuardBlocksInsteadOfRefundingAShippedOrder"},
+	{
+		"flow: strict: a signal may lose a member that the run has read",
+		"tests/flow", "TestStrictRunIsBlockedIfItWouldLoseAMemberThatItHasRead",
+	},
 	{"flow: strict: an input may lose a member", "tests/flow", "TestStrictRunWithAnUnknownMemberDoesNotBegin"},
 	{"flow: strict: an undo gets an input that has lost a member", "tests/flow", "TestStrictUndoWaitsForItsWholeInput"},
 	{"flow: strict: a signal overtakes an earlier Cancel", "tests/flow", "TestStrictOutcomeDependsOnlyOnTheOrderOfArrival/cancel_signal"},

@@ -18,7 +18,8 @@
 // resolves their steps.
 //
 // The tests whose names begin with TestStrict set Options.Strict. TestStrictDeploys changes one call of each run, and compares the
-// verdicts with an oracle. The others repeat the models above with unchanged or versioned code, which must never diverge.
+// verdicts with an oracle. TestStrictGuardModel does so for GuardSignals. The others repeat the models above with unchanged or versioned
+// code, which must never diverge.
 //
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add

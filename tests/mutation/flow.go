@@ -137,6 +137,16 @@ var flowEdits = []Edit{
 		Old: "if keepsSlots {",
 		New: "if false && keepsSlots {",
 	},
+	{
+		Rule: "flow: strict: a signal may lose a member that the run has read", File: "flow/strict_values.go",
+		Old: "stored = cp.Read",
+		New: "stored = payload{}",
+	},
+	{
+		Rule: "flow: strict: a guarded wait times out past an unread signal", File: "flow/wait.go",
+		Old: "if cp != nil && !w.isSleep() && ",
+		New: "if false && ",
+	},
 
 	// Each of these reverts the fix of a fault that an earlier release had.
 	{

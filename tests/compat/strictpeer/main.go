@@ -2,11 +2,12 @@
 //
 //	strictpeer URI DATABASE NAME
 //
-// It is like flowpeer, but has two more commands that release 7e1e28b could not compile:
+// It is like flowpeer, but has more commands that release 7e1e28b could not compile:
 //
 //   - "rewind" rewinds the run to the checkpoint Name. Payload, if not empty, is an exception.
 //   - "deploy select" replaces the run's function by a Select of the signal Name, followed by the calls of Script. The step "late"
 //     comes between them if the Select has timed out.
+//   - "deploy any reader" replaces the run's function by a wait for the signal Name with any payload, and the first call of Script.
 package main
 
 import (
@@ -69,6 +70,12 @@ func execute(ctx context.Context, p *workflows.Process, command workflows.Comman
 			return p.Engines[""].Rewind(ctx, command.Run, command.Name)
 		}
 		return p.Engines[""].Rewind(ctx, command.Run, command.Name, command.Payload)
+	case "deploy any reader":
+		p.Deployed[command.Run] = func(c *flow.Context) error {
+			_, err := flow.WaitForSignal[any](c, command.Name, 0)
+			return errors.Join(err, p.Interpret(c, command.Script.Calls[0]))
+		}
+		return nil
 	case "deploy select":
 		p.Deployed[command.Run] = func(c *flow.Context) error {
 			_, err := flow.Select(c, command.Name, 0, flow.OnSignal[string](command.Name))
