@@ -82,7 +82,7 @@ func (p *repair) load(ctx context.Context) error {
 	switch isPaused, isLeased, err := p.leases.CheckPause(ctx, r.ID); {
 	case err != nil:
 		return err
-	case runformat.IsSchedule(r.ID, r.DefinitionID):
+	case runformat.IsSchedule(r.ID, r.DefinitionID), r.holdsSchedule() && !p.args.Resolves:
 		return invalid("id", "must not belong to a schedule; repair the runs that it has started, or restart it")
 	case runformat.IsFinished(r.Status) && r.ParentID != "":
 		return refuse("run %q is a finished child; rewind its parent %q to %q instead", r.ID, r.ParentID, runformat.ChildStartKind.Call(r.ID))
