@@ -54,12 +54,15 @@ func (e savedRuns) ReadUnfinished(ctx context.Context) (runs []any, _ error) {
 		if err = cmp.Or(err, summary.Err); err != nil {
 			return nil, err
 		}
-		if runformat.IsFinished(summary.Status) || runformat.IsSchedule(summary.ID, summary.DefinitionID) {
+		if runformat.IsFinished(summary.Status) {
 			continue
 		}
 		a := e.newActivation(ctx)
 		if err := a.loadForReplayCheck(summary.ID); err != nil {
 			return nil, err
+		}
+		if a.initial.holdsSchedule() {
+			continue
 		}
 		saved := savedRun{Snapshot: *a.initial, Checkpoints: []savedCheckpoint{}}
 		bySeq := func(x, y *checkpoint) int { return cmp.Or(cmp.Compare(x.Seq, y.Seq), cmp.Compare(x.Name, y.Name)) }
@@ -84,17 +87,28 @@ func (e savedRuns) CheckSaved(ctx context.Context, text []byte) error {
 		r.Input.Size() == 0 && r.Input.Binary == nil || hasInvalidJSON(r.Input) || saved.Checkpoints == nil {
 		return errors.New("it lacks its checkpoints, or a valid id, definition_id, generation, input or unfinished status")
 	}
-	a.initial, a.history = r, runlog.NewHistory(r.generationID(), nil)
+	if !arePlausibleResumes(r.Resumes) || !arePlausibleResumes(r.ResumedChildren) {
+		return fmt.Errorf("run %q has a number of resumes that is not between 0 and %d", r.ID, maxSavedResumes)
+	}
+	a.initial = r
+	a.history = runlog.NewHistory(r.generationID(), nil)
 	for _, cp := range saved.Checkpoints {
 		isValid := slices.Contains([]string{
 			runlog.KindResult, runlog.KindError, runlog.KindSignal, runlog.KindTimeout, runlog.KindCancelled, runlog.KindAction,
 		}, cp.Kind) || cp.Kind == runlog.KindKeep && json.Unmarshal([]byte(cp.Data.JSON), &cp.KeptSteps) == nil
-		if !isValid || cp.Name == "" || hasInvalidJSON(cp.Data) || !a.history.Add((*checkpoint)(&cp)) {
+		if !isValid || cp.Name == "" || (*checkpoint)(&cp).IsMisnamedRecord() || hasInvalidJSON(cp.Data) || !a.history.Add((*checkpoint)(&cp)) {
 			return fmt.Errorf("the checkpoint %q of run %q occurs twice, or has an invalid name, kind or data", cp.Name, r.ID)
 		}
 	}
 	a.restoreStateFromRun()
 	return a.checkLoadedRun().conflictError()
+}
+
+// maxSavedResumes keeps a damaged count from exhausting the memory, because a replay visits the name of each earlier resume.
+const maxSavedResumes = 100_000
+
+func arePlausibleResumes(counts map[string]int) bool {
+	return allKeysMatch(counts, func(name string) bool { return 0 <= counts[name] && counts[name] <= maxSavedResumes })
 }
 
 func hasInvalidJSON(p payload) bool { return p.JSON != "" && !json.Valid([]byte(p.JSON)) }

@@ -9,11 +9,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // runsFileFormat is the version of the file that SaveRuns writes. Raise it only for a change that earlier releases would misread. Adding a
@@ -74,7 +76,8 @@ func createJSONFile(path string, v any) error {
 // run as [flow.Engine.CheckReplay] does, and reports every conflict as an error of the test. Give e the Options and the Config.Codec that
 // you deploy. CheckRuns executes no step and sends no command, so e's client needs no server.
 //
-// CheckRuns also fails the test if e is nil or has another queue than the saved runs, or if the file is missing or invalid.
+// CheckRuns also fails the test if e is nil or has another queue than the saved runs, or if the file is missing, is invalid or has
+// only the runs in which schedules keep their state.
 func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 	tb.Helper()
 	const remedy = "restore the file from version control, or create it with SaveRuns and the deployed code"
@@ -95,6 +98,9 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 	case file.Queue != e.Queue():
 		tb.Fatalf("mongostoretest: %s has runs of the queue %q, which an engine of the queue %q would not continue; set Options.Queue",
 			path, file.Queue, e.Queue())
+	case !slices.ContainsFunc(file.Runs, isRunOfUser):
+		tb.Fatalf("mongostoretest: %s has only the runs in which schedules keep their state, so it checks no workflow; "+
+			"start a run with the deployed code, and create another file with SaveRuns", path)
 	}
 	for i, run := range file.Runs {
 		if err := engine.CheckSaved(context.Background(), run); errors.Is(err, mongostore.ErrConflict) {
@@ -103,6 +109,17 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 			tb.Errorf("mongostoretest: run %d in %s is damaged: %v; %s", i+1, path, err, remedy)
 		}
 	}
+}
+
+// isRunOfUser reports whether a saved run is not the own run of an editable schedule, which release 6 has saved too.
+func isRunOfUser(text json.RawMessage) bool {
+	var run struct {
+		Snapshot struct {
+			mongostore.Header
+			Input runformat.Payload
+		}
+	}
+	return json.Unmarshal(text, &run) != nil || !runformat.IsCron(run.Snapshot.ID, run.Snapshot.DefinitionID, run.Snapshot.Input)
 }
 
 func savedRunsOf(tb testing.TB, e *flow.Engine) hook.SavedRuns {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -11,6 +12,11 @@ import (
 
 // Action describes an action that has a record, which is a checkpoint of KindAction. It has the fields of flow.ActionInfo.
 type Action struct{ Step, Action, State string }
+
+// IsMisnamedRecord reports whether cp is the record of an action, but lacks the name under which the action looks for it.
+func (cp *Checkpoint) IsMisnamedRecord() bool {
+	return cp.Kind == KindAction && !strings.HasPrefix(cp.Name, runformat.ActionKind.Call(""))
+}
 
 // HasActions reports whether any action has a record.
 func (h *History) HasActions() bool {
