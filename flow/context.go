@@ -3,6 +3,7 @@ package flow
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"runtime"
 	"runtime/debug"
 	"strconv"
@@ -300,6 +301,7 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 		c.activation.dryRuns.guessResult(c, cp.Name, &guessed)
 		return guessed, nil
 	}
+	c.stopIf(missingResultBug[T](cp))
 	v, err = decodeCheckpoint[T](c.activation, cp)
 	c.stopIf(err)
 	return v, nil
@@ -316,5 +318,17 @@ func decodeOrBlockRun[T any](c *Context, subject string, p payload) T {
 }
 
 func decodeBug(subject string, cause error) error {
-	return bugf("%s %v\nIf a deploy has changed the type of a field, give the field a type that decodes both forms.", subject, cause)
+	return bugf("%s %v\nIf a deploy has changed the type of a value or a field, give it a type that decodes both forms and keeps their "+
+		"members (docs/flow/deploys.md#changing-a-type).", subject, cause)
+}
+
+// missingResultBug returns a bug if cp is the checkpoint of a Do, which has no value for any type to decode.
+func missingResultBug[T any](cp *checkpoint) error {
+	call := runformat.ParseCall(cp.Name)
+	if call.Kind != runformat.StepKind || cp.Data.JSON != "" || cp.Data.Binary != nil {
+		return nil
+	}
+	return bugf("the checkpoint %s cannot be decoded into %v: no value is stored\n"+
+		"If a deploy has turned Do into Step, give the Step a new name, and make the Do instead whenever %s is true.",
+		cp.Name, reflect.TypeFor[T](), hasCallExpression(runformat.StepCall(call.Name, 0)))
 }

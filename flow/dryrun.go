@@ -24,6 +24,8 @@ type dryRunner struct {
 	isStrictCheck bool  // this activation is the dry run that Options.Strict makes before a replay
 	strictBug     error // why that check blocks the run, or nil
 
+	keptCallsAhead []string // set before a cancelled run's replay; see activation.keptCallsAhead
+
 	hasMetAction    bool // one of the dry runs has called Action.Do
 	hasMetExtraCall bool // the cancelPlan has classified a call as an extra call; guarded by activation.stateMu
 }
@@ -59,8 +61,8 @@ type dryRun struct {
 	followsGuessByCall  map[string]bool   // for each skipped call, whether the result of an earlier call was guessed
 	ignoresCancelByCall map[string]bool   // for each reached call, whether it is a step with IgnoreCancel
 	lastGuessed         string
-	stoppedAt           []string        // the calls without a checkpoint at which branches have stopped
-	awaitedSources      map[string]bool // the signals and children that each Select would wait for, by the names of their pending calls
+	stoppedAt           branchPathsByCall // the calls without a checkpoint at which branches have stopped
+	awaitedSources      map[string]bool   // the signals and children that each Select would wait for, by the names of their pending calls
 	stepsByName         map[string]*step
 	cancelledChild      string // the first child whose Wait has returned ErrCancelled
 	// These fields are set when the dry run ends.
@@ -92,7 +94,11 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	d.values, d.dryRuns.isStrictCheck = a.values, opts.precedesReplay
 	d.dryRuns.current, d.clean.beganClean = &dryRun{dryRunOptions: opts}, opts.beginsClean
 	ended := make(chan outcome, 1)
-	go func() { ended <- d.execute() }()
+	go func() {
+		var o outcome
+		d.failOnPanic(func() { o = d.execute() })
+		ended <- o
+	}()
 	var limit <-chan time.Time
 	cause := "a guessed value has caused an endless loop"
 	if opts.skipsLeft > 0 {
@@ -121,12 +127,23 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	return result
 }
 
+// failOnPanic calls check, and turns a panic outside the workflow's branches into a bug. A dry run may read a run from a file that anyone
+// has edited, and no caller could recover a panic in its goroutine.
+func (a *activation) failOnPanic(check func()) {
+	defer func() {
+		if p := recover(); p != nil {
+			a.Fail(bugf("the stored run cannot be checked: panic: %v", p))
+		}
+	}()
+	check()
+}
+
 // skipCall returns the outcome of a call that has no checkpoint in a dry run.
 func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	a.locked(func() {
 		if d.skipsLeft == 0 || a.failure != nil || d.shouldCancel == nil && a.position.unreachedCountLocked() == 0 {
-			d.stoppedAt = append(d.stoppedAt, name)
+			d.stoppedAt = withKey(d.stoppedAt, name, c.path)
 			return
 		}
 		d.skipsLeft--

@@ -17,7 +17,7 @@ import (
 // run. It replays the function, and stops each branch at its first call without a checkpoint. So it executes no step, writes nothing and
 // does not need Run. The function's code outside steps does run.
 //
-// Returns ErrConflict, which names the calls or the field, in these cases:
+// Returns ErrConflict, which names the calls or the field and the remedies, in these cases:
 //   - A bug would block the run, or this engine is Strict and would block it.
 //   - The replay misses a checkpoint, a step that has begun, or a call at which the run waits. That happens after such a call was renamed
 //     or removed, or another was added before it.
@@ -48,10 +48,12 @@ func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 
 // replayReport is the result of a dry run that guesses nothing.
 type replayReport struct {
-	id                   generationID
-	failure              error
-	unreached, stoppedAt []string
-	added                []string // the waits of the replay that the run has not stored
+	id        generationID
+	failure   error
+	unreached []string
+	added     []string // the waits of the replay that the run has not stored
+	end       string   // the result of dryRun.describeEnd
+	remedy    string   // for unreached, or else for added
 }
 
 func (r replayReport) isUnreached(name string) bool { return slices.Contains(r.unreached, name) }
@@ -68,10 +70,11 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 func (a *activation) checkLoadedRun() replayReport {
 	a.values = new(valueChecker)
 	if a.initial.IsUndoing() {
-		return replayReport{id: a.generationID(), failure: cmp.Or(a.checkRegistrations(), a.checkOpenActions())}
+		a.failOnPanic(func() { a.Fail(cmp.Or(a.checkRegistrations(), a.checkOpenActions())) })
+		return replayReport{id: a.generationID(), failure: a.failure}
 	}
 	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done()})
-	report := replayReport{id: a.generationID(), failure: d.activationFailure, stoppedAt: d.stoppedAt}
+	report := replayReport{id: a.generationID(), failure: d.activationFailure, end: d.describeEnd(), remedy: addedWaitRemedy}
 	// A schedule names its sleep after its next time, which jitter or a deploy may change. Engines wake it to apply that change.
 	if report.failure != nil || runformat.IsSchedule(a.initial.ID, a.initial.DefinitionID) {
 		return report
@@ -91,6 +94,9 @@ func (a *activation) checkLoadedRun() replayReport {
 		missing, report.added = a.compareWaits()
 	}
 	report.unreached = a.missedCalls(d, append(calls, missing...))
+	if len(report.unreached) > 0 {
+		report.remedy = a.remedyForMissedCall(d, slices.MinFunc(report.unreached, a.compareAge))
+	}
 	return report
 }
 
@@ -123,17 +129,14 @@ func (r replayReport) conflictError() error {
 	case len(r.unreached)+len(r.added) == 0:
 		return nil
 	}
-	text := "returns"
-	if len(r.stoppedAt) > 0 {
-		text = "stops at " + quoteNames(r.stoppedAt)
-	}
+	text := r.end
 	if len(r.unreached) > 0 {
 		text = "does not reach " + quoteNames(r.unreached) + "; it " + text
 	}
 	if len(r.added) > 0 {
 		text += "; the run does not wait for " + quoteNames(r.added)
 	}
-	return fmt.Errorf("%w: the replay of run %q %s", mongostore.ErrConflict, r.id.Run, text)
+	return fmt.Errorf("%w: the replay of run %q %s\n%s", mongostore.ErrConflict, r.id.Run, text, r.remedy)
 }
 
 const maxQuotedNames = 10

@@ -40,7 +40,7 @@ func (dr *dryRunner) applyLocked(r *run) {
 // go on to charge for the cancelled order, and ship it. The rule applies only if none of the unreached checkpoints is a payment.
 //
 // The run's first payment is also blocked if the run has already made another new call to get there. A later payment is not, because it
-// may be a refund. The error asks the operator to check for a charge, because a crash during a first attempt leaves no record.
+// may be a refund.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
@@ -58,7 +58,6 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)
 	})
 	if isGuessed {
-		c.stopIf(bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-			"check that no crashed process has made the payment, and then restore those calls or terminate the run", s.name))
+		c.stopIf(a.paymentAheadBug(s))
 	}
 }

@@ -58,6 +58,7 @@ func (dr *dryRunner) planCancellation() *cancelPlan {
 	if exact.unreachedCount == 0 {
 		return &cancelPlan{callsToReach: exact.reached}
 	}
+	dr.keptCallsAhead = dr.activation.keptCallsAhead(exact)
 	d := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls})
 	if d.unreachedCount > 0 && len(d.guessed) > 0 {
 		other := dr.runDry(dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: true})
@@ -99,7 +100,7 @@ func countNewerThanUnreached(checkpoints map[string]*checkpoint, reached branchP
 }
 
 // blockIfChildHidesCheckpoints blocks the run if the dry run d has missed checkpoints only because Child.Wait returned ErrCancelled. A
-// deploy has then added that child before completed steps. The function would return early, and never undo those steps.
+// deploy or a rewind has then put that child before completed steps. The function would return early, and never undo those steps.
 func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 	for _, guessesTrue := range []bool{false, true} {
 		if d.unreachedCount == 0 || d.cancelledChild == "" {
@@ -107,8 +108,7 @@ func (dr *dryRunner) blockIfChildHidesCheckpoints(d dryRun) {
 		}
 		opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: guessesTrue, skipsCancelledChildren: true}
 		if other := dr.runDry(opts); other.unreachedCount < d.unreachedCount {
-			dr.activation.Fail(bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child",
-				d.cancelledChild))
+			dr.activation.Fail(dr.activation.childAheadBug(d.cancelledChild))
 		}
 	}
 }

@@ -12,10 +12,18 @@ import (
 // waits returns the calls at which the dry run has stopped, and the sources of each Select among them.
 func (d dryRun) waits() map[string]bool {
 	waits := maps.Clone(d.awaitedSources)
-	for _, name := range d.stoppedAt {
+	for name := range d.stoppedAt {
 		waits = withKey(waits, name, true)
 	}
 	return waits
+}
+
+// describeEnd completes a sentence whose subject is the replay.
+func (d dryRun) describeEnd() string {
+	if len(d.stoppedAt) == 0 {
+		return "returns"
+	}
+	return "stops at " + quoteNames(slices.Collect(maps.Keys(d.stoppedAt)))
 }
 
 // hasStoredAllWaits reports whether a replay with unchanged code stops exactly at the run's stored waits. That holds if a complete replay

@@ -96,7 +96,8 @@ func ExampleEngine_CheckReplay() {
 
 	stepName = "pay" // stands for a build with the new code
 	err = e.CheckReplay(ctx, "order-1")
-	fmt.Println(strings.ReplaceAll(err.Error(), "; ", "\n"))
+	conflict, _, _ := strings.Cut(err.Error(), "\n") // the next line has the remedies
+	fmt.Println(strings.ReplaceAll(conflict, "; ", "\n"))
 	// Output:
 	// mongostore: conflict: the replay of run "order-1" does not reach "signal shipped#1", "step charge"
 	// it stops at "step pay"

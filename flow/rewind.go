@@ -196,7 +196,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
 	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{
-		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
+		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next, HasCall: true,
 	}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {

@@ -20,6 +20,14 @@ func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions 
 	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}
 }
 
+// unreachedExceptions returns the exceptions that no replay has reached since the latest rewind, keyed by the result of currentCall.
+func (r *run) unreachedExceptions() (isExcepted map[string]bool) {
+	for _, name := range r.CurrentExceptions().Unreached {
+		isExcepted = withKey(isExcepted, r.currentCall(name), true)
+	}
+	return isExcepted
+}
+
 // applyReachedExceptionsLocked ends the exemption of the exceptions that this replay has reached.
 func (a *activation) applyReachedExceptionsLocked(r *run) {
 	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {

@@ -1,12 +1,9 @@
 package flow
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"strconv"
 
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -15,7 +12,7 @@ import (
 
 // HasCall reports whether the run has stored the call with the given name. A stored call is a checkpoint, a wait that the run has
 // reached, or a step with a failed, postponed or interrupted attempt. HasCall lets changed code keep a call for only the runs that
-// have made it.
+// have made it. It is also true for the call to which Engine.Rewind has last rewound the run, so that the run repeats that call.
 //
 // name is as in Checkpoint.Name, such as "step pay", "sleep month", "signal shipped#1" or "start " and a child's ID. "step pay" and
 // "action pay" mean the same. Any other kind of name blocks the run.
@@ -40,7 +37,8 @@ func (c *Context) HasCall(name string) bool {
 	if names == nil || call.Name == "" || call.Kind == runformat.SignalKind && call.Wait < 1 {
 		c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
 	}
-	return slices.ContainsFunc(names, a.isStoredCall)
+	rewind := a.initial.CurrentRewind()
+	return slices.ContainsFunc(names, a.isStoredCall) || rewind.HasCall && slices.Contains(names, a.initial.currentCall(rewind.From))
 }
 
 // isStoredCall reports whether the named call has a checkpoint or an attempt, or is a wait that the run has reached. A wait counts even if
@@ -59,10 +57,8 @@ func (a *activation) storedCalls() []string {
 // missedCalls returns the calls that the dry run d has not reached, apart from unreached exceptions of a rewind. It adds childWaitCall if d
 // has called Child.Wait for fewer children than the stored run has.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
-	waits, isExcepted := d.waits(), map[string]bool{}
-	for _, name := range a.initial.CurrentExceptions().Unreached {
-		isExcepted[a.initial.currentCall(name)] = true
-	}
+	waits := d.waits()
+	isExcepted := a.initial.unreachedExceptions()
 	calls = slices.DeleteFunc(calls, func(name string) bool {
 		if d.reached.has(name) || waits[name] {
 			return true
@@ -89,7 +85,7 @@ func (a *activation) checkIfStrict() error {
 	}
 	d := dr.runDry(dryRunOptions{precedesReplay: true, abort: a.ctx.Done()})
 	if dr.strictBug = d.activationFailure; dr.strictBug == nil {
-		dr.strictBug = a.missedCallsBug(a.missedCalls(d, calls), d.stoppedAt)
+		dr.strictBug = a.missedCallsBug(d, a.missedCalls(d, calls))
 	}
 	if dr.strictBug != nil || len(r.CurrentExceptions().Unreached) == 0 {
 		// The dry run has found the stored calls, so a cancellation needs no further dry runs. It must still wait until the real replay has
@@ -108,36 +104,12 @@ func (a *activation) checkIfStrict() error {
 const replayHangsMessage = "the workflow has not reached its next calls within a minute; a branch must not wait for another, " +
 	"as on a channel, and slow work belongs in a step"
 
-// missedCallsBug returns nil if no call is missed. The first line of the error names only the oldest missed call, so that it is the same
-// for runs that have come further.
-func (a *activation) missedCallsBug(missed, stoppedAt []string) error {
+// missedCallsBug returns the error for the calls that the dry run d has missed, or nil if there are none.
+func (a *activation) missedCallsBug(d dryRun, missed []string) error {
 	if len(missed) == 0 {
 		return nil
 	}
-	seqOf := func(name string) int { return cmp.Or(a.history.Get(name), &checkpoint{Seq: math.MaxInt}).Seq }
-	oldest := slices.MinFunc(missed, func(x, y string) int { return cmp.Or(cmp.Compare(seqOf(x), seqOf(y)), cmp.Compare(x, y)) })
-	found := "returns"
-	if len(stoppedAt) > 0 {
-		found = "stops at " + quoteNames(stoppedAt)
-	}
-	argument := strconv.Quote(oldest)
-	if runformat.ParseCall(oldest).Kind == runformat.ChildStartKind { // the ID differs between runs
-		argument = `"start " + the child's ID`
-	}
-	fix := "make it instead of the new call whenever c.HasCall(" + argument + ") is true"
-	if oldest == childWaitCall {
-		fix = "let older runs keep it with flow.Version"
-	}
-	return a.differenceBug(oldest, fix, fmt.Sprintf("\nThe replay %s, and misses %s.", found, quoteNames(missed)))
-}
-
-// differenceBug returns the error for a missed call. fix is the remedy for its removal. causes.ParseDifference reads the first two lines.
-// The remedies avoid a plain rollback, which would block the runs that the wrong deploy has begun.
-func (a *activation) differenceBug(call, fix, details string) error {
-	return bugf("workflow %q does not reach the stored call %q\n"+
-		"If that call was renamed or removed, %s. "+
-		"If a call or a return was added before it, begin the function with v := flow.Version(c, n) for a new version n, "+
-		"and guard the addition with v >= n || c.HasCall(the added call). "+
-		"If the code has not changed, make it deterministic, for example by sorting the keys of a Go map.%s",
-		a.initial.DefinitionID, call, fix, details)
+	oldest := slices.MinFunc(missed, a.compareAge)
+	details := fmt.Sprintf("\nThe replay %s, and misses %s.", d.describeEnd(), quoteNames(missed))
+	return a.differenceBug(oldest, a.remedyForMissedCall(d, oldest)+details)
 }

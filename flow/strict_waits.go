@@ -47,6 +47,6 @@ func (c *Context) blockIfSourceIsLost(w waitCall) {
 	_ = json.Unmarshal([]byte(a.initial.Calls[w.name].Sources), &stored) // the text is empty unless a strict engine has reached the call
 	current := w.sourceNames()
 	if i := slices.IndexFunc(stored, func(name string) bool { return !slices.Contains(current, name) }); i >= 0 {
-		c.stopIf(a.differenceBug(w.name+": "+stored[i], "keep it among the sources until those runs have finished", ""))
+		c.stopIf(a.differenceBug(w.name+": "+stored[i], remedyForLostSource(stored[i])))
 	}
 }

@@ -14,7 +14,7 @@ import (
 type causeListing[T any] struct {
 	read    func(cursor string, limit int) (items []T, next string, err error)
 	causeOf func(T) string
-	// differenceOf returns how the deployed code differs from a blocked strict run. It is nil if the items are not runs.
+	// differenceOf returns how the deployed code differs from a blocked run. It is nil if the items are not runs.
 	differenceOf func(T) causes.Difference
 	// isListed applies the listing's other filters. If it is nil, all items are listed.
 	isListed func(T) bool
@@ -40,7 +40,7 @@ type causeSummary struct {
 
 type causeGroup struct {
 	Text, URL string
-	Remedy    string // set only if the cause blocks strict runs; it is the remedy for the first such run
+	Remedy    string // set only for a causes.Difference; it is the remedy for the first such run
 	Count     int
 	Current   bool
 }
@@ -105,7 +105,8 @@ func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positio
 }
 
 func (l causeListing[T]) matches(item T, text string) bool {
-	return causes.Matches(l.causeOf(item), text) || strings.Contains(l.difference(item).Group, text)
+	d := l.difference(item)
+	return causes.Matches(l.causeOf(item), text) || strings.Contains(d.Text, text) || strings.Contains(d.Group, text)
 }
 
 func (l causeListing[T]) difference(item T) causes.Difference {

@@ -25,7 +25,7 @@ func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.
 	}
 	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range all {
-			if (err != nil || matches(e.Error) || matches(e.difference.Group)) && !yield(e, err) {
+			if (err != nil || matches(e.Error) || matches(e.difference.Text) || matches(e.difference.Group)) && !yield(e, err) {
 				return
 			}
 		}
@@ -42,7 +42,7 @@ type errorCauseCount struct {
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ
-	Remedy  string    `json:"remedy,omitempty"`  // set only if the cause blocks strict runs; it is the remedy for the first such run
+	Remedy  string    `json:"remedy,omitempty"`  // set only for a causes.Difference; it is the remedy for the first such run
 }
 
 // causeCounts holds the counts by causes.Group.

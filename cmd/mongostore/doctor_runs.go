@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for strict runs that differ from the
+// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for runs that differ from the
 // deployed code, for other runs that a bug blocks, and for runs whose step keeps failing.
 func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend) error {
 	var blocked, failing failureGroup
@@ -41,7 +41,7 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	return nil
 }
 
-// reportDifferences reports the strict runs that are blocked because the deployed code differs from what they have stored. groups has the
+// reportDifferences reports the runs that are blocked because the deployed code differs from what they have stored. groups has the
 // runs for each such difference. The five largest groups get a finding each, and one more finding counts the rest.
 func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	const maxShown = 5

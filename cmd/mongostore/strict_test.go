@@ -80,7 +80,7 @@ func doNothing(c *flow.Context, step string) {
 }
 
 func renameIf(isWrong bool, name string) string {
-	return map[bool]string{false: name, true: "new " + name}[isWrong]
+	return map[bool]string{false: name, true: "new" + name}[isWrong] // without a space, so that no run's ID is a word of the new name
 }
 
 func renameStep(name func(i int) string) strictCode {
@@ -103,6 +103,14 @@ func loseMember(c *flow.Context, _ *flow.Workflow[int, int], i int, isWrong bool
 		_, _ = flow.Step(c, name, func(context.Context) (quoteInEuros, error) { return quoteInEuros{1}, nil })
 	} else {
 		_, _ = flow.Step(c, name, func(context.Context) (quoteInCents, error) { return quoteInCents{100}, nil })
+	}
+}
+
+func turnDoIntoStep(c *flow.Context, _ *flow.Workflow[int, int], _ int, isWrong bool) {
+	if isWrong {
+		_, _ = flow.Step(c, "mail "+c.RunID(), func(context.Context) (int, error) { return 1, nil })
+	} else {
+		doNothing(c, "mail "+c.RunID())
 	}
 }
 
@@ -156,6 +164,8 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 		"loop":    {renameStep(func(i int) string { return fmt.Sprint("item", 5*i) }), missedCallPrefix + `"step item*"`, missedCallRemedy},
 		"long":    {named(long), missedCallPrefix + `"step ` + long + `"`, missedCallRemedy},
 		"hostile": {named(hostile), missedCallPrefix + `"step <script>x</script>\n\x`, missedCallRemedy},
+		"added":   {addStep, missedCallPrefix + `"step charge", but stops at the new call "step check *"`, "If the new call"},
+		"Do":      {turnDoIntoStep, "the checkpoint step mail * cannot be decoded into int", "give the Step a new name"},
 		"member":  {loseMember, `the checkpoint step quote * * has the member "Cents"`, "restore it under that name"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -192,6 +202,26 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 			require.Equal(t, exitOK, s.run(t, "show", "-flow", hostile).code)
 		})
 	}
+}
+
+func addStep(c *flow.Context, _ *flow.Workflow[int, int], _ int, isWrong bool) {
+	if isWrong {
+		doNothing(c, "check "+c.RunID())
+	}
+	doNothing(c, "charge")
+}
+
+func TestCauseOfOneRunWithANewCallSelectsThatRun(t *testing.T) {
+	t.Parallel()
+	s := newStrictFixture(t)
+	s.block(t, addStep, "alice")
+
+	cause := s.requireRun(t, "stuck -flow -causes -json", exitOK).jsonLines(t)[0]["cause"].(string)
+
+	require.Contains(t, cause, `the new call "step check alice"`)
+	retry := s.run(t, "retry", "-flow", "-cause", cause)
+	require.Contains(t, retry.out+retry.err, "1 run")
+	s.startMonitor(t).requireText(blockedRunsPage+"&cause="+url.QueryEscape(cause), "1 of 1")
 }
 
 func TestEachDifferenceHasItsOwnLine(t *testing.T) {

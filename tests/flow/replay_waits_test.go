@@ -103,7 +103,8 @@ func TestCheckReplayNamesEachChangedWait(t *testing.T) {
 
 			if assert.ErrorIs(t, err, mongostore.ErrConflict, id) {
 				for phrase, name := range map[string]string{"does not reach ": test.removed, "does not wait for ": test.added} {
-					_, rest, _ := strings.Cut(err.Error(), phrase)
+					conflict, _, _ := strings.Cut(err.Error(), "\n")
+					_, rest, _ := strings.Cut(conflict, phrase)
 					names, _, _ := strings.Cut(rest, ";")
 					assert.Equal(t, name, strings.Trim(names, `"`), "%v", err)
 				}

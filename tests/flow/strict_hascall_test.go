@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
 )
@@ -78,5 +79,66 @@ func TestHasCallBlocksTheRunForAnInvalidName(t *testing.T) {
 	strictCases(t, names, func(t *testing.T, s *rewindSaga, name string) {
 		s.begin(ifHasCall(name, s.step("old"), s.step("new")))
 		s.requireBlocked("HasCall: ")
+	})
+}
+
+func TestHasCallIsTrueForTheCallToWhichTheRunWasRewound(t *testing.T) {
+	type guarded struct {
+		code, guard, from string
+		effects           []string
+	}
+	strictCases(t, map[string]guarded{
+		"step":             {"check", "step check", "step check", []string{"check", "check"}},
+		"step as action":   {"check", "action check", "step check", []string{"check", "check"}},
+		"child":            {"child c", "start c", "start c", []string{"c", "c"}},
+		"sleep":            {"sleep d", "sleep d", "sleep d", nil},
+		"an earlier point": {"check", "step check", "now first", []string{"check"}},
+	}, func(t *testing.T, s *rewindSaga, tc guarded) {
+		first := stepsCode("now kept", "now first")(s, nil)
+		e := s.newEngine()
+		s.beginOn(e, first, stepsCode(tc.code)(s, e), awaitParcel)
+		e = s.newEngine()
+		s.deployOn(e, guardedAddition(first, tc.guard, stepsCode(tc.code)(s, e), awaitParcel))
+
+		s.rewind(tc.from)
+		s.proceed()
+		s.signal("shipped")
+
+		s.requireOutcome("DONE", tc.effects...)
+		require.Contains(t, s.checkpointsWhere(func(flow.Checkpoint) bool { return true }), tc.from)
+	})
+}
+
+func TestHasCallForgetsARewindWithTheNextRewindOrPeriod(t *testing.T) {
+	strictCases(t, map[string]func(s *rewindSaga){
+		"rewind": func(s *rewindSaga) { s.rewind("step first"); s.proceed() },
+		"period": func(s *rewindSaga) { s.proceed(); s.signal("shipped") },
+	}, func(t *testing.T, s *rewindSaga, next func(s *rewindSaga)) {
+		s.begin(s.step("first"), s.step("check"), awaitParcel)
+		s.deploy(s.step("first"), ifHasCall("step check", s.step("check")), awaitParcel, continueAsNew)
+		s.rewind("step check")
+
+		next(s)
+
+		s.requireCheckpoints("step first")
+	})
+}
+
+// An earlier release has taken the other path after its rewind, so HasCall must not lead the run back.
+func TestHasCallIgnoresTheRewindOfAnEarlierRelease(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(s.step("old"), awaitParcel)
+		s.rewind("step old")
+		s.deploy(s.step("new"), awaitParcel)
+		s.proceed()
+		_, err := s.client.Database(s.db).Collection("flow_executions").UpdateByID(s.ctx(), "r", bson.A{bson.M{"$set": bson.M{
+			"data": bson.M{"$replaceOne": bson.M{"input": "$data", "find": `,"has_call":true`, "replacement": ""}},
+		}}})
+		require.NoError(t, err)
+
+		s.deploy(ifHasCall("step old", s.step("old"), s.step("new")), awaitParcel)
+		s.signal("shipped")
+
+		s.requireOutcome("DONE", "old", "new")
 	})
 }

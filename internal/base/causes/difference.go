@@ -6,19 +6,23 @@ import (
 	"strings"
 )
 
-// Difference describes why a run with flow.Options.Strict is blocked: the deployed code does not reach a stored call, or would lose a
-// stored member. The zero value means that the run has another kind of error.
+// Difference describes how a blocked run differs from the deployed code: the code does not reach a stored call, or cannot read a stored
+// value in full. The zero value means that the run has another kind of error.
 type Difference struct {
 	Text   string // what differs for this run
 	Group  string // Text with "*" for the run's ID and for numbers in the call's name, so that it is equal for runs with the same cause
 	Remedy string
 }
 
-// differenceError matches the errors of differenceBug and lostMemberBug in package flow. Its four submatches are the text before the call's
-// name, the name, the text after the name, and the remedy. The name is empty if the error is about a member of the workflow's input.
+// differenceError matches the errors of package flow that have their remedy in a second line. Its four submatches are the text before the
+// call's name, the name, the text after the name, and the remedy. The name is empty if the error is about the workflow's input.
 var differenceError = regexp.MustCompile(`^(workflow ".*" does not reach the stored call "[\w-]+ ?|the checkpoint \S+ |` +
-	`rewind the run to "\S+ |undo the action by hand, and resolve "undo |the input of workflow ".*")` +
-	`((?s:.*?))("| has the member ".*", which the type .* would lose)\n(If .*)`)
+	`rewind the run to "\S+ |undo the action by hand, and resolve "undo |the input of workflow ".*"|the input|` +
+	`the run is cancelled, but the rewind to "[\w-]+ ?)` +
+	`((?s:.*?))("| has the member ".*", which the type .* would lose| cannot be decoded into .*)\n(If .*)`)
+
+// newCallRemedy matches a remedy that names a call which is new to the run. Its submatches are the call's kind and its escaped name.
+var newCallRemedy = regexp.MustCompile(`^If the new call "([\w-]+ )((?:[^"\\]|\\.)*)" was added`)
 
 var (
 	number        = regexp.MustCompile(`\d+`)
@@ -31,18 +35,32 @@ func ParseDifference(text, runID string) Difference {
 	if m == nil {
 		return Difference{}
 	}
-	name := m[2]
 	if !strings.HasPrefix(text, "the checkpoint") { // the other errors quote the name
 		runID = strconv.Quote(runID)
 		runID = runID[1 : len(runID)-1]
 	}
+	d := Difference{Text: m[1] + m[2] + m[3], Group: m[1] + maskName(m[1], m[2], runID), Remedy: m[4]}
+	if strings.HasPrefix(m[3], " cannot be decoded") { // the decoder's error may quote the value
+		d.Group += Group(m[3])
+	} else {
+		d.Group += m[3]
+	}
+	if call := newCallRemedy.FindStringSubmatch(d.Remedy); call != nil {
+		before := `, but stops at the new call "` + call[1]
+		d.Text += before + call[2] + `"`
+		d.Group += before + maskName(before, call[2], runID) + `"`
+	}
+	return d
+}
+
+// maskName replaces the parts of a call's name that differ between runs with "*". before is the text before name, with the call's kind.
+func maskName(before, name, runID string) string {
 	// Mask the run's ID in the name. If the whole name equals the ID, do so only for a child: a step "charge" in a run with the ID "charge"
 	// has that name by chance, and must stay in the same group as the step "charge" of other runs.
-	if name != runID || strings.HasSuffix(m[1], "start ") || strings.HasSuffix(m[1], "child ") {
+	if name != runID || strings.HasSuffix(before, "start ") || strings.HasSuffix(before, "child ") {
 		name = maskWord(name, runID)
 	}
-	name = number.ReplaceAllString(Group(restartSuffix.ReplaceAllString(name, "")), "*")
-	return Difference{Text: m[1] + m[2] + m[3], Group: m[1] + name + m[3], Remedy: m[4]}
+	return number.ReplaceAllString(Group(restartSuffix.ReplaceAllString(name, "")), "*")
 }
 
 // maskWord replaces the first occurrence of id in name with "*". It skips occurrences inside a longer word or an escape sequence, so the ID

@@ -32,3 +32,29 @@ func TestDifferenceMasksOnlyTheVaryingPartsOfTheCall(t *testing.T) {
 	}
 	require.Zero(t, ParseDifference("panic: "+fmt.Sprintf(missed, "step a")+"\n"+remedy, "r"))
 }
+
+func TestDifferenceNamesTheNewCall(t *testing.T) {
+	t.Parallel()
+	const missed = `workflow "order" does not reach the stored call "step charge"`
+	for call, masked := range map[string]string{
+		"step check": "step check", "start alice/check~2": "start */check", "signal x#1": "signal x#*",
+		`step "a" was added\`: `step "a" was added\`,
+	} {
+		remedy := fmt.Sprintf("If the new call %q was added, guard it.", call)
+		const format = missed + ", but stops at the new call %q"
+		want := Difference{Text: fmt.Sprintf(format, call), Group: fmt.Sprintf(format, masked), Remedy: remedy}
+		require.Equal(t, want, ParseDifference(missed+"\n"+remedy, "alice"))
+	}
+}
+
+func TestDifferenceCoversChangedTypesAndRewinds(t *testing.T) {
+	t.Parallel()
+	const rewind = `the run is cancelled, but the rewind to "step tax" has put "signal ok#%s" ahead of the kept call "start %s/pay"`
+	for text, group := range map[string]string{
+		`the input cannot be decoded into int: number 12345.5`: `the input cannot be decoded into int: number *.5`,
+		`the checkpoint step 7 cannot be decoded into int`:     `the checkpoint step * cannot be decoded into int`,
+		fmt.Sprintf(rewind, "1", "alice"):                      fmt.Sprintf(rewind, "*", "*"),
+	} {
+		require.Equal(t, Difference{Text: text, Group: group, Remedy: "If so, fix it."}, ParseDifference(text+"\nIf so, fix it.", "alice"))
+	}
+}
