@@ -155,11 +155,8 @@ func (c *Context) checkCancelAndDeadline(r *run, w waitCall, isOver bool) *check
 		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
 	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // in a cancelled run, skip a sleep added by a deploy, or it delays compensation
 		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}
-	case r.Cancel && !c.sawCancel && w.sources != nil:
-		c.stopIf(bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name))
-	case r.Cancel && !c.sawCancel: // a deploy added this wait, and its signal may never come; block the run so that an operator notices
-		c.stopIf(bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; "+
-			"send the signal or remove the wait", w.signalSource.signalName))
+	case r.Cancel && !c.sawCancel:
+		c.stopIf(c.activation.waitAheadBug(w))
 	}
 	return nil
 }

@@ -183,7 +183,10 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 		return cp, nil
 	case KindAction:
 		cp.Action = text("action")
-		return cp, nil
+		if !cp.IsMisnamedRecord() {
+			return cp, nil
+		}
+		reason = "is the record of an action, but has another kind of name"
 	case KindKeep:
 		if json.Unmarshal([]byte(cp.Data.JSON), &cp.KeptSteps) == nil {
 			return cp, nil
