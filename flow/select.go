@@ -69,7 +69,8 @@ func (c *Context) selectSource(name string, w waitCall, sources []Source) (int, 
 	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged value matches no source, which blocks the run below
 	i := slices.IndexFunc(w.sources, func(s source) bool { return s.name() == winner })
 	if i < 0 {
-		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources", cp.Name, winner))
+		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources; keep that source until those runs have finished",
+			cp.Name, winner))
 	}
 	return i, nil
 }

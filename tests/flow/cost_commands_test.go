@@ -106,10 +106,19 @@ func TestStrictSendsTheSameCommands(t *testing.T) {
 		commandsOfRun := func(id string, isStrict bool) (targets []string) {
 			e, rec := engineWithRecorder(f, flow.Options{Strict: isStrict})
 			var steps stepJournal
-			w := registerProcedure(e, "w", inOrder(steps.step("a"), waitFor("go"), steps.step("b")))
+			w := registerProcedure(e, "w", func(c *flow.Context) error {
+				if isStrict {
+					c.GuardSignals()
+					c.Logger().Info("began")
+				}
+				readBill := func(c *flow.Context) error { _, err := flow.WaitForSignal[centsBill](c, "bill", 0); return err }
+				return inOrder(steps.step("a"), readBill, waitFor("go"), steps.step("b"))(c)
+			})
 			f.drain(e) // the setup
 			rec.Reset()
 			start(f, w, id, 0)
+			f.drain(e)
+			require.NoError(t, e.Signal(f.ctx(), id, "bill", centsBill{42}, ""))
 			f.drain(e)
 			require.NoError(t, e.Signal(f.ctx(), id, "go", 0, ""))
 			f.drain(e)

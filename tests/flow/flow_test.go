@@ -11,6 +11,7 @@
 //   - state, request: SetState; Ask and Answer
 //   - rewind, resolve, repair: Rewind; ResolveStep; crashes, sizes and codecs of both
 //   - stream, limits, schedule, cron, retention, periods, erase: the features with those names
+//   - logger: Context.Logger
 //   - keys: the idempotency keys that Describe and the log report
 //   - lease: lost leases, crashes, stalled engines and commits that take the lease
 //   - engine: setup, privileges, invalid input, workers, time slices, overload and shutdown

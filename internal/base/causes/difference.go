@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Difference describes how a blocked run differs from the deployed code: the code does not reach a stored call, or cannot read a stored
-// value in full. The zero value means that the run has another kind of error.
+// Difference describes how a blocked run differs from the deployed code: the code does not reach a stored call, cannot read a stored value
+// in full, or leaves a guarded signal unread. The zero value means that the run has another kind of error.
 type Difference struct {
 	Text   string // what differs for this run
 	Group  string // Text with "*" for the run's ID and for numbers in the call's name, so that it is equal for runs with the same cause
@@ -18,8 +18,8 @@ type Difference struct {
 // call's name, the name, the text after the name, and the remedy. The name is empty if the error is about the workflow's input.
 var differenceError = regexp.MustCompile(`^(workflow ".*" does not reach the stored call "[\w-]+ ?|the checkpoint \S+ |` +
 	`rewind the run to "\S+ |undo the action by hand, and resolve "undo |the input of workflow ".*"|the input|` +
-	`the run is cancelled, but the rewind to "[\w-]+ ?)` +
-	`((?s:.*?))("| has the member ".*", which the type .* would lose| cannot be decoded into .*)\n(If .*)`)
+	`the run is cancelled, but the rewind to "[\w-]+ ?|workflow ".*" holds the wait "\w+ )` +
+	`((?s:.*?))("| has the member ".*", which the type .* would lose| cannot be decoded into .*|" is unread)\n(If .*)`)
 
 // newCallRemedy matches a remedy that names a call which is new to the run. Its submatches are the call's kind and its escaped name.
 var newCallRemedy = regexp.MustCompile(`^If the new call "([\w-]+ )((?:[^"\\]|\\.)*)" was added`)
