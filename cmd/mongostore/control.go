@@ -92,6 +92,13 @@ func checkUnfinished(_ context.Context, x *executionBackend, run *mongostore.Ins
 	return nil
 }
 
+// decodeState decodes as much of a run's snapshot as it can. The methods of flow.Engine report any damage.
+func decodeState(run *mongostore.Inspection) *runformat.State {
+	state := new(runformat.State)
+	_ = json.Unmarshal(run.Data, state)
+	return state
+}
+
 // explainWait names the delay or the limit that keeps a run waiting. It returns "" for any other run or execution.
 func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
 	switch {
@@ -142,6 +149,7 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 				return err
 			}
 			a.noteOtherAwaitedSignals(run, name)
+			a.noteLateSignal(run, name)
 			if runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath) {
 				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
 			}
@@ -180,6 +188,21 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	if runformat.IsSuspended(run.Summary.Status) && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
 		slices.Sort(awaited)
 		a.logf("%s is waiting for the signal %s, not for %s", a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
+	}
+}
+
+// noteLateSignal prints a note if a held wait for this signal has expired. Such a run still seems to be waiting, but ignores a new signal.
+func (a *app) noteLateSignal(run *mongostore.Inspection, name string) {
+	state := decodeState(run)
+	if !state.HasHeldWait() {
+		return
+	}
+	for _, call := range state.Calls {
+		if deadline := signalDeadline(state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !deadline.After(a.now()) {
+			a.logf("the wait of %s expired at %s, so a new signal is late unless you backdate it; "+
+				"see docs/runbook.md#a-run-is-blocked-by-an-unread-signal", a.nameItem(run.Summary.ID), formatTime(deadline))
+			return
+		}
 	}
 }
 

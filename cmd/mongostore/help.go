@@ -164,6 +164,11 @@ var subcommandHelpDetails = map[string]string{
   lost a signal, send it again, and pass the time at which it was first sent.
   Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
 `,
+	"discard-signals": `  A wait that GuardSignals holds for them then times out or is cancelled, so
+  the run may undo its actions. For the names of the unread signals, see show.
+  With - as RUN, it changes each run on standard input, one ID per line.
+  Example: mongostore discard-signals order-42 shiped -yes
+`,
 	"setup": `  It sets up the execution store, or the store that -outbox, -flow or -queue
   selects. It is safe to repeat, and waits until the indexes are built.
   It includes the limits of a queue once an engine has declared one.

@@ -23,6 +23,7 @@ var remedySubcommands = []subcommand{
 	{"rewind", "RUN CHECKPOINT", 2, 2, "make a paused run repeat a checkpoint and all later ones", rewindCommand},
 	{"resolve", "RUN CALL [JSON]", 2, 3, "store the outcome of a paused run's pending step or undo", resolveCommand},
 	{"backdate", "RUN NAME TIME", 3, 3, "make a paused run's unread signals count as sent earlier", backdateCommand},
+	{"discard-signals", "RUN NAME", 2, 2, "drop a run's unread signals with one name", discardSignalsCommand},
 	{"limits set", "NAME", 1, 1, "override the total quota of a limit, or the quota of one key", setLimitCommand},
 	{"limits repair", "NAME", 1, 1, "repair a damaged limit, and restore its holders from the runs", repairLimitCommand},
 	{"schedules restart", "NAME", 1, 1, "continue a schedule that was cancelled or terminated", restartScheduleCommand},

@@ -97,7 +97,7 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 	return withFlag("-flow", "schedules", "stats", "stats -running", "stuck", "show retry", "stream waiting",
 			"stream -follow fail", "list", "dead"),
 		append([]string{"schedules restart sync", "start order new"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
-			"terminate terminated", "terminate deleted", "delete deleted",
+			"discard-signals waiting approval", "terminate terminated", "terminate deleted", "delete deleted",
 			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")...)
 }
 

@@ -153,7 +153,7 @@ func TestAmbiguousLineStopsChangesOfRunsAndDeliveries(t *testing.T) {
 	runs := newFlowFixture(t, mongostore.Config{}, "")
 	runs.start(t, "r", "r ")
 	runs.stdin = "r \n"
-	for _, line := range []string{"terminate -", "cancel -", "signal - approval", "resume -", "delete -flow -"} {
+	for _, line := range []string{"terminate -", "cancel -", "signal - approval", "discard-signals - approval", "resume -", "delete -flow -"} {
 		runs.requireRun(t, line+" -yes", exitUsage, "is ambiguous")
 	}
 	events := newFixture(t, mongotest.ReplicaSet(t))

@@ -1,0 +1,60 @@
+package runquery
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/execstore/mongostore/internal/storage/hook"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// SignalGroup describes the unread signals of a run that have one name.
+type SignalGroup struct {
+	Name  string
+	Count int
+	Token string // changes when another signal with this name arrives; for Signals.Discard
+}
+
+// SignalGroups are ordered by their oldest signals. They omit the requests of flow.Engine.Ask, which cannot be discarded.
+type SignalGroups []SignalGroup
+
+// GroupSignals groups unread, which are signals of run.
+func GroupSignals(run *runformat.State, unread []runformat.Signal) (groups SignalGroups) {
+	indexByName := map[string]int{}
+	for _, s := range unread {
+		if run.IsRequest(s) {
+			continue
+		}
+		if _, isKnown := indexByName[s.Name]; !isKnown {
+			indexByName[s.Name] = len(groups)
+			groups = append(groups, SignalGroup{Name: s.Name})
+		}
+		group := &groups[indexByName[s.Name]]
+		group.Count++
+		group.Token = fmt.Sprint(run.Generation.Hex(), "-", s.Number) // a new run with the same ID can repeat the number
+	}
+	return groups
+}
+
+// Find returns the group with the given name. Its Count is 0 if there is none.
+func (groups SignalGroups) Find(name string) SignalGroup {
+	if i := slices.IndexFunc(groups, func(g SignalGroup) bool { return g.Name == name }); i >= 0 {
+		return groups[i]
+	}
+	return SignalGroup{}
+}
+
+// Signals lets the mongostore CLI and the web monitor preview flow.Engine.DiscardSignals.
+type Signals interface {
+	// ReadUnread returns a run's unread signals. Unlike the run's snapshot, it omits those that the run has read since its last commit.
+	ReadUnread(ctx context.Context, id string) (SignalGroups, error)
+	// Discard is like flow.Engine.DiscardSignals, and reports whether the run had such a signal. It returns a Refusal if token is neither
+	// empty nor the current SignalGroup.Token.
+	Discard(ctx context.Context, id, name, token string) (foundAny bool, _ error)
+}
+
+// SignalsOf returns the Signals of a *flow.Engine, as ControlOf returns its Control.
+func SignalsOf[Engine any](engine *Engine) Signals {
+	return hook.Lookup[Engine, Engine, Signals]().OfStore(engine)
+}
