@@ -3,14 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"flag"
 	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -25,7 +23,12 @@ func backdateCommand(*flag.FlagSet) commandFunc {
 		return a.changeRuns(ctx, args[:1], runChange{
 			effectDescription: "count its unread signals " + shellQuoteID(name) + " as sent at " + formatTime(at),
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
-				return cmp.Or(checkUnfinished(ctx, x, run), a.checkBackdate(run, name, at))
+				if err := cmp.Or(checkUnfinished(ctx, x, run), a.checkBackdate(run, name, at)); err != nil {
+					return err
+				}
+				a.warnOfCancellation(decodeState(run), name)
+				a.warnOfExpiredAncestors(ctx, run)
+				return nil
 			},
 			perform: func(ctx context.Context, e *flow.Engine, id string) error {
 				return runquery.ControlOf(e).Backdate(ctx, id, name, at)
@@ -37,8 +40,7 @@ func backdateCommand(*flag.FlagSet) commandFunc {
 // checkBackdate returns an error if backdating cannot help: the run is not paused, has no unread signal with this name, or stops waiting
 // for the signal by the time at. Without this check, the operator would see a success and resume the run, which would then time out.
 func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Time) error {
-	var state runformat.State
-	_ = json.Unmarshal(run.Data, &state) // a damaged snapshot fails the checks below, or else Backdate reports it
+	state := decodeState(run)
 	id := run.Summary.ID
 	switch {
 	case run.Summary.PausedAt.IsZero():
@@ -47,13 +49,9 @@ func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Tim
 		return cannotChange(a.nameItem(id)+" has no unread signal "+shellQuoteID(name), "send it first; see `mongostore help signal`")
 	}
 	for _, call := range state.Calls {
-		if deadline := signalDeadline(&state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
+		if deadline := signalDeadline(state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
 			return cannotChange(a.nameItem(id)+" waits for the signal only until "+formatTime(deadline), "pass an earlier TIME")
 		}
-	}
-	if deadline := wait.EarlierDeadline(state.Deadline, state.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
-		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; " +
-			"see docs/runbook.md#comparing-restored-runs-with-your-services")
 	}
 	return nil
 }

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+const seeRestoredRuns = "see docs/runbook.md#comparing-restored-runs-with-your-services"
+
+// warnOfCancellation warns if the run may undo its actions despite a backdated signal with this name.
+func (a *app) warnOfCancellation(run *runformat.State, name string) {
+	first := run.CurrentCancellation().FirstLaterSignal
+	isUndelivered := first > 0 && run.CancelReceipt.ValidIn != run.Generation
+	if isUndelivered && slices.ContainsFunc(run.Signals, func(s runformat.Signal) bool { return s.Name == name && s.Number >= first }) {
+		a.logf("the run was cancelled before the signal was stored, and backdate does not change that order, " +
+			"so the wait of a strict run does not read the signal")
+	}
+	if deadline := wait.EarlierDeadline(run.Deadline, run.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
+		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; " + seeRestoredRuns)
+	}
+}
+
+// warnOfExpiredAncestors warns of each ancestor of run that may have stopped waiting for it. An ancestor that cannot be read does not fail
+// the command, because the user's role may cover only the run's own queue.
+func (a *app) warnOfExpiredAncestors(ctx context.Context, run *mongostore.Inspection) {
+	isVisited := map[[2]string]bool{} // reruns can make two runs name each other as the parent
+	for run != nil && run.Summary.ParentID != "" {
+		id := run.Summary.ParentID
+		queue := decodeState(run).Parent.Queue
+		if isVisited[[2]string{queue, id}] {
+			return
+		}
+		isVisited[[2]string{queue, id}] = true
+		parent, err := a.forQueue(queue).warnOfExpiredParent(ctx, run)
+		if err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+			a.logf("cannot check whether the ancestor %s has expired: %s", shellQuoteID(id), a.toExitError(err))
+		}
+		run = parent
+	}
+}
+
+// warnOfExpiredParent checks the parent of child in the selected queue. It returns that parent, or nil if the parent has been replaced.
+func (a *app) warnOfExpiredParent(ctx context.Context, child *mongostore.Inspection) (*mongostore.Inspection, error) {
+	id := child.Summary.ParentID
+	x, err := a.newExecutionBackend(ctx)
+	if err != nil {
+		return nil, err
+	}
+	d, err := x.engine.Describe(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	startCall := runformat.ChildStartKind.Call(child.Summary.ID)
+	start := slices.IndexFunc(d.Checkpoints, func(cp flow.Checkpoint) bool { return cp.Name == startCall })
+	if start < 0 {
+		return nil, nil
+	}
+	parent, err := x.Inspect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	state := decodeState(parent)
+	var expired []string
+	if state.TimedOut || slices.Contains(expiredWaits(d.Pending, state, a.now()), runformat.DeadlineCall) {
+		expired = append(expired, runformat.DeadlineCall)
+	}
+	if decodeState(child).Parent.Attached { // a child of RunChild cannot be a source
+		expired = slices.Concat(expired, timedOutSelects(d.Checkpoints[start:]), expiredSelectsOn(child.Summary.ID, d, state, a.now()))
+	}
+	if len(expired) > 0 {
+		a.logf("the ancestor %s has expired at %s, so it may undo its actions even if the run succeeds; check %s, and %s",
+			shellQuoteID(id), joinFirst(expired), a.suggest("show", id), seeRestoredRuns)
+	}
+	return parent, nil
+}
+
+// timedOutSelects returns the quoted names of the calls of Select that have timed out. A checkpoint does not record their sources.
+func timedOutSelects(checkpoints []flow.Checkpoint) (names []string) {
+	for _, cp := range checkpoints {
+		if cp.Kind == runlog.KindTimeout && runformat.ParseCall(cp.Name).Kind == runformat.SelectKind {
+			names = append(names, shellQuoteID(cp.Name))
+		}
+	}
+	return names
+}
+
+// expiredSelectsOn returns the quoted names of the pending calls of Select that have expired, and that may wait for the child. Only a
+// strict run records their sources.
+func expiredSelectsOn(childID string, parent *flow.Description, state *runformat.State, now time.Time) (names []string) {
+	for _, name := range expiredWaits(parent.Pending, state, now) {
+		var sources []string
+		_ = json.Unmarshal([]byte(state.Calls[name].Sources), &sources)
+		mayAwaitChild := sources == nil || slices.Contains(sources, runformat.ChildCall(childID, 0))
+		if mayAwaitChild && runformat.ParseCall(name).Kind == runformat.SelectKind {
+			names = append(names, shellQuoteID(name))
+		}
+	}
+	return names
+}
