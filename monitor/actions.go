@@ -52,6 +52,7 @@ var formActions = map[string]formAction{
 	"rewind run":    {(*monitor).requireRunsReady, (*monitor).performRunRepair, (*monitor).describeRunRepair},
 	"resolve step":  {(*monitor).requireRunsReady, (*monitor).performRunRepair, (*monitor).describeRunRepair},
 
+	"discard signals":  {(*monitor).requireRunsReady, (*monitor).discardSignals, (*monitor).describeDiscardSignals},
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
 
 	"override quota":  {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},

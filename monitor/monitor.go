@@ -30,7 +30,7 @@ type Options struct {
 	// ControlActions also lets operators retry entries and failing runs at once, interrupt handlers, and pause and resume executions.
 	// It has no effect without Actions. Lists offer no retry for interrupted work, whose old handler may still be running.
 	ControlActions bool
-	// PermanentActions also lets operators discard dead letters, terminate runs and repair damaged executions.
+	// PermanentActions also lets operators discard dead letters and unread signals, terminate runs and repair damaged executions.
 	// These cannot be undone, so each asks for confirmation. It has no effect without Actions.
 	// Together with ControlActions, it also lets them override the quotas of a queue's limits.
 	PermanentActions bool

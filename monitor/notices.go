@@ -23,6 +23,9 @@ var runNotices = map[string]notice{
 	"already asked":  {"Nothing was changed. The run had already been asked to cancel.", false},
 	"nothing failed": {"Nothing was changed. The run has no failed or dead-lettered work.", false},
 
+	"signals discarded": {"The signals were discarded.", true},
+	"no such signal":    {noSuchSignalText, false},
+
 	"repaired but dead-lettered": {"The run was repaired. It has dead letters, and may not get a slot until it is resumed.", true},
 	"intact but dead-lettered":   {"Nothing was changed. The run has dead letters, and may not get a slot until it is resumed.", false},
 

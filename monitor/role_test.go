@@ -62,6 +62,7 @@ func TestDocumentedRole(t *testing.T) {
 			require.Less(t, page.Code, http.StatusBadRequest, address)
 		}
 		submit(t, pages, runURL("order-1042"), signalForm(t, pages, "order-1042", "true"))
+		submit(t, pages, runURL("order-1042"), previewDiscard(t, pages, "order-1042", "Discard 1 signal"))
 		for _, action := range []string{"retry run", "resume run", "cancel run", "terminate run"} {
 			submit(t, pages, runURL("order-1042"), url.Values{"do": {action}, "entry": {"order-1042"}, "confirmed": {"yes"}})
 		}
