@@ -1,12 +1,10 @@
 package flow
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
@@ -19,38 +17,18 @@ import (
 // Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if an argument is invalid or ctx
 // has an open transaction.
 func (e *Engine) DiscardSignals(ctx context.Context, id, name string) error {
-	ctx, err := validateIDAndContext(ctx, id)
-	err = cmp.Or(err, validateName("name", name))
-	if err != nil {
-		return err
-	}
-	err = e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
-		if runformat.IsFinished(r.Status) {
-			return r.finishedError()
-		}
-		unread, err := e.unreadSignals(ctx, r)
-		if err != nil {
-			return err
-		}
-		if !r.discardSignals(unread, name) {
-			return errUnchanged
-		}
-		r.forceWake(ch)
-		return nil
-	})
-	return ignoreErrUnchanged(err)
+	_, err := signalControl{e}.Discard(ctx, id, name, "")
+	return err
 }
 
-// discardSignals drops the signals in unread that have the given name and are not requests. It reports whether there were any.
-func (r *run) discardSignals(unread []signal, name string) (foundAny bool) {
+// discardSignals drops the signals in unread that have the given name and are not requests.
+func (r *run) discardSignals(unread []signal, name string) {
 	for _, s := range unread {
 		if s.Name != name || r.IsRequest(s) {
 			continue
 		}
 		i := slices.IndexFunc(r.Signals, func(stored signal) bool { return stored.Number == s.Number })
-		r.Signals[i].Error = strings.TrimSuffix("was discarded; "+s.Error, "; ") // Describe lists only the signals with an error
+		r.Signals[i].Error = strings.TrimSuffix(runformat.DiscardedError+"; "+s.Error, "; ") // Describe lists only the signals with an error
 		r.dropSignal(i)
-		foundAny = true
 	}
-	return foundAny
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/causes"
 	"github.com/execstore/mongostore/internal/base/shellword"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
@@ -42,6 +43,8 @@ type runDetails struct {
 	KeysByCall         map[string]string   `json:"idempotency_keys,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
+
+	signalGroups runquery.SignalGroups
 }
 
 type attemptRow struct {
@@ -153,13 +156,13 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	d.CancelledAt, d.CancelReason = stored.CurrentCancellation().At, stored.CurrentCancellation().Reason
 	d.RewoundAt, d.RewoundTo, d.Restarts = stored.CurrentRewind().At, stored.CurrentRewind().From, stored.Restarts
 	d.Why = d.explainRun(a, &stored)
-	return nil
+	return d.readSignalGroups(ctx, e, d.ID)
 }
 
 // explainRun returns the "why" line of a workflow run. If the run was terminated, has timed out or is undoing its actions, the line says so
 // first. The result of runWaitReason follows.
 func (d executionDetails) explainRun(a *app, run *runformat.State) string {
-	reason := d.runWaitReason(a)
+	reason := d.runWaitReason(a, run)
 	cancelsChildren := func(e pendingOrDeadEntry) bool { return admin.CancelsChildren(e.storeEntry) }
 	switch {
 	case slices.ContainsFunc(slices.Concat(d.Pending, d.Dead), cancelsChildren):
@@ -176,7 +179,7 @@ func (d executionDetails) explainRun(a *app, run *runformat.State) string {
 }
 
 // runWaitReason explains why a workflow run is waiting.
-func (d executionDetails) runWaitReason(a *app) string {
+func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 	switch now := a.now(); {
 	case len(d.Dead) > 0:
 		return "dead-lettered; fix the cause, then resume the run"
@@ -194,6 +197,8 @@ func (d executionDetails) runWaitReason(a *app) string {
 		return "the run was interrupted, and an engine will continue it"
 	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
 		return "due but unclaimed; check that an engine runs this queue"
+	case d.Status == runformat.Retrying && run.HasHeldWait():
+		return "blocked by an unread signal; see docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
 	case d.Status == runformat.Retrying && d.ActivePath == runformat.BlockedCall:
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == runformat.Retrying:
@@ -262,15 +267,7 @@ func (d *runDetails) print(a *app) {
 	for _, q := range d.UnansweredRequests[:min(unanswered, maxRows)] {
 		a.printCall(q.Name+"  key "+q.Key, "")
 	}
-	a.printHeadingIfAny(d.UnreadSignals, pluralize(d.UnreadSignals, "unread signal", "unread signals"))
-	a.printHeadingIfAny(len(d.RejectedSignals), "latest signals that do not decode")
-	for _, signal := range d.RejectedSignals[max(len(d.RejectedSignals)-maxRows, 0):] {
-		state := "unread"
-		if signal.Dropped {
-			state = "dropped"
-		}
-		a.printCall(signal.Name+"  "+state, signal.Error)
-	}
+	d.printSignals(a)
 	a.printHeadingIfAny(len(d.Items), "latest items of the stream")
 	for _, item := range d.Items {
 		a.printf("%s", item.line(a))

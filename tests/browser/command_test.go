@@ -37,7 +37,7 @@ func serve(t *testing.T, program string, s *monitortest.Shop, password string, f
 var everyAction = []string{
 	"requeue", "give up", "discard", "retry", "interrupt", "pause", "resume", "repair",
 	"requeue deliveries", "give up a delivery", "discard deliveries", "retry deliveries", "interrupt deliveries",
-	"signal run", "cancel run", "resume run", "retry run", "resume runs", "terminate run",
+	"signal run", "cancel run", "resume run", "retry run", "resume runs", "terminate run", "discard signals",
 }
 
 // submit sends an action for the execution "stuck" from the current page, and returns the text of the result.
