@@ -45,15 +45,7 @@ func Parse(spec string, loc *time.Location) (next func(time.Time) time.Time, err
 	if loc == nil {
 		return nil, invalid("loc", "must not be nil")
 	}
-	return newNextFunc(parsed, loc), nil
-}
-
-func newNextFunc(parsed *robfig.SpecSchedule, loc *time.Location) func(time.Time) time.Time {
-	s := schedule{parsed, loc}
-	if everyHour := uint64(1<<24 - 1); parsed.Hour&everyHour == everyHour {
-		return s.nextInRealTime
-	}
-	return s.nextAtFixedHours
+	return schedule{parsed, loc}.next, nil
 }
 
 const maxSpecBytes = 1024

@@ -13,6 +13,18 @@ type schedule struct {
 	loc  *time.Location
 }
 
+func (s schedule) next(t time.Time) time.Time {
+	if s.followsRealTime() {
+		return s.nextInRealTime(t)
+	}
+	return s.findWallTime(s.nextWallTime(s.reachedWallTime(t)), t)
+}
+
+func (s schedule) followsRealTime() bool {
+	const everyHour = 1<<24 - 1
+	return s.spec.Hour&everyHour == everyHour
+}
+
 // nextInRealTime returns the first instant after t at which the clock shows a matching time.
 func (s schedule) nextInRealTime(t time.Time) time.Time {
 	for z := s.zoneAt(t); ; z = s.zoneAt(z.end) {
@@ -23,19 +35,25 @@ func (s schedule) nextInRealTime(t time.Time) time.Time {
 	}
 }
 
-// nextAtFixedHours returns the first instant after t at which the clock reaches or passes a matching time for the first time.
-func (s schedule) nextAtFixedHours(t time.Time) time.Time {
+// reachedWallTime returns the latest wall time that the clock has shown up to t.
+func (s schedule) reachedWallTime(t time.Time) time.Time {
 	z := s.zoneAt(t)
 	reached := z.wallTime(t)
 	if !z.start.IsZero() {
 		beforeChange := z.start.Add(-1)
 		reached = later(reached, s.zoneAt(beforeChange).wallTime(beforeChange)) // t may be in a repeated hour
 	}
-	wall := s.nextWallTime(reached)
-	for ; ; t, z = z.end, s.zoneAt(z.end) {
+	return reached
+}
+
+// findWallTime returns the first instant from t on at which the clock shows wall or a later time.
+func (s schedule) findWallTime(wall, t time.Time) time.Time {
+	for {
+		z := s.zoneAt(t)
 		if next := later(t, z.instant(wall)); z.lastsBeyond(next) {
 			return next.In(s.loc)
 		}
+		t = z.end
 	}
 }
 

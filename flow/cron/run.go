@@ -70,6 +70,9 @@ func (s *Schedules) startUnlessOverlapping(ctx context.Context, id string, state
 // that it has applied. signals must have all edits that were stored before now.
 func advance(state *runformat.CronState, signals []runformat.Signal, now time.Time, log *slog.Logger) (taken int, err error) {
 	state.Due = time.Time{}
+	if current, err := Spec(state.CronSpec).parse(); err == nil { // chooseLatestTime reports the error, unless an edit replaces the spec
+		current.applyZoneData(state)
+	}
 	for i, signal := range signals {
 		spec, isEdit := runformat.ParseCronEdit(signal)
 		if !isEdit || spec == state.CronSpec { // skip an unchanged spec; an edit would give one more missed time a run
@@ -94,23 +97,28 @@ func isDue(s *runformat.CronState, at time.Time) bool { return !s.Next.IsZero() 
 // applyEdit makes spec the schedule's spec from the time at, but never moves s.After back. Otherwise an edit with an old timestamp, as from
 // a slow transaction, could start runs for times before the schedule's latest run.
 func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) error {
-	s.CronSpec, s.After, s.Next = spec, later(s.After, at).UTC(), time.Time{}
+	old := *s
+	s.CronSpec = spec
+	s.After = later(s.After, at).UTC()
+	s.AfterLocal = time.Time{}
+	s.Next = time.Time{}
 	if spec.Cron == "" { // forget the last run, as the schedule does if its own run finishes before the next edit
 		s.LastRun = time.Time{}
 		return nil
 	}
-	next, err := Spec(spec).parse()
+	edited, err := Spec(spec).parse()
 	if err == nil {
-		s.Next = next(s.After).UTC()
+		edited.planAfterEdit(s, old)
 	}
 	return err
 }
 
 // chooseLatestTime makes the latest time up to limit due, and skips the earlier ones.
 func chooseLatestTime(s *runformat.CronState, limit time.Time) error {
-	next, err := Spec(s.CronSpec).parse()
+	current, err := Spec(s.CronSpec).parse()
 	for err == nil && isDue(s, limit) {
-		s.Due, s.After, s.Next = s.Next, s.Next, next(s.Next).UTC()
+		s.Due = s.Next
+		current.passNext(s)
 	}
 	return err
 }

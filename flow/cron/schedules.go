@@ -146,22 +146,22 @@ func (s *Schedules) scheduledRunID(id string, at time.Time) string {
 }
 
 // parse is like Parse, and names the fields of s in its errors.
-func (s Spec) parse() (next func(time.Time) time.Time, _ error) {
+func (s Spec) parse() (schedule, error) {
 	parsed, err := parseSpec(s.Cron)
 	switch {
 	case err != nil:
-		return nil, invalid("Spec.Cron", err.Error())
+		return schedule{}, invalid("Spec.Cron", err.Error())
 	case len(s.Zone) > maxNameBytes:
-		return nil, validateName("Spec.Zone", s.Zone)
+		return schedule{}, validateName("Spec.Zone", s.Zone)
 	case strings.EqualFold(s.Zone, "Local"), strings.EqualFold(s.Zone, "localtime"): // Linux has a zone file with the second name
-		return nil, invalid("Spec.Zone", `must not be the machine's own zone; use a name such as "Europe/Berlin"`)
+		return schedule{}, invalid("Spec.Zone", `must not be the machine's own zone; use a name such as "Europe/Berlin"`)
 	}
 	loc, err := time.LoadLocation(s.Zone)
 	if err != nil || s.Zone != "" && path.Clean(s.Zone) != s.Zone { // also reject "Europe//Berlin", which loads only from zone files
 		const format = `%q is not in this machine's time zone data, which has names such as "Europe/Berlin"`
-		return nil, invalid("Spec.Zone", fmt.Sprintf(format, s.Zone))
+		return schedule{}, invalid("Spec.Zone", fmt.Sprintf(format, s.Zone))
 	}
-	return newNextFunc(parsed, loc), nil
+	return schedule{parsed, loc}, nil
 }
 
 func validateName(field, name string) error {

@@ -12,7 +12,10 @@ import (
 )
 
 // This package has the slow tests of schedules. The others are in tests/flow.
-func TestMain(m *testing.M) { mongotest.Main(m) }
+func TestMain(m *testing.M) {
+	searchTempDirForZones()
+	mongotest.Main(m)
+}
 
 func TestSetRejectsMoreThanAThousandWaitingEdits(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -51,6 +51,10 @@ type CronState struct {
 	Next    time.Time `json:"next,omitzero"`     // stored, so that engines with different time zone data agree on it
 	Due     time.Time `json:"due,omitzero"`      // this generation starts the run for this time
 	LastRun time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
+
+	// AfterLocal is the reading of the zone's clock up to which the times are handled, written as a time in UTC. It is zero if the
+	// expression matches every hour. An earlier release omits it from the next generation, so it is never stale.
+	AfterLocal time.Time `json:"after_local,omitzero"`
 }
 
 // ParseCronState decodes the input of a schedule's run. ok is false for any other input.
