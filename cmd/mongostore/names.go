@@ -25,6 +25,14 @@ func (a *app) checkNewName(argument, name string) error {
 	return a.rejectMistake(argument, describeNameMistake(name))
 }
 
+// checkNewSignalKey is like checkNewName, but accepts straight double quotes around the key, which are part of an HTTP ETag.
+func (a *app) checkNewSignalKey(key string) error {
+	if len(key) > 2 && strings.HasPrefix(key, `"`) && strings.HasSuffix(key, `"`) {
+		return a.rejectMistake("-key", describeHiddenCharacters(key))
+	}
+	return a.checkNewName("-key", key)
+}
+
 // checkNewLabels returns a usage error if a label looks like a mistake, unless the run already has it in stored. Keys are checked like
 // names. Values are checked only for hidden characters, because "true" and "-" are ordinary values.
 func (a *app) checkNewLabels(labels, stored map[string]string) (err error) {
@@ -70,13 +78,30 @@ func describeNameMistake(name string) string {
 	return ""
 }
 
-// looksLikeJSON reports whether name is probably a JSON argument in the wrong position. That includes {a:1}, from which a shell has removed
-// the quotes. It excludes numbers and GUIDs in braces, which are common IDs.
+// looksLikeJSON reports whether name is probably a JSON argument in the wrong position. That includes malformed JSON that has its
+// quotes, and {a:1}, from which a shell has removed the quotes. It excludes common IDs: numbers, GUIDs in braces, and {user1}:cart.
 func looksLikeJSON(name string) bool {
 	if strings.HasPrefix(name, "{") || strings.HasPrefix(name, "[") {
-		return strings.Contains(name, ":") || json.Valid([]byte(name))
+		return json.Valid([]byte(name)) || strings.Contains(name, ":") && (strings.Contains(name, `"`) || !continuesAfterBrackets(name))
 	}
 	return name == "null" || name == "true" || name == "false"
+}
+
+// continuesAfterBrackets reports whether any text follows the bracket or brace that closes the one at the start of name.
+func continuesAfterBrackets(name string) bool {
+	depth := 0
+	for i, r := range name {
+		switch r {
+		case '{', '[':
+			depth++
+		case '}', ']':
+			depth--
+		}
+		if depth == 0 {
+			return i < len(name)-1
+		}
+	}
+	return false
 }
 
 // describeHiddenCharacters describes a control character in text, or a space or invisible character at either end. It returns "" if there

@@ -43,8 +43,12 @@ func TestNamesThatLookLikeMistakes(t *testing.T) {
 			require.Contains(t, describeNameMistake(name), want, "%q", name)
 		}
 	}
+	for _, name := range []string{`{"a":"}"}`, `{"a":1}}`, `{"a" :1},`, "{a:{b:1},c:[2]}", "[{a:1},{a:2}]", "{a:1", `["]:"]`, "[a:1]"} {
+		require.Contains(t, describeNameMistake(name), "looks like JSON", "%q", name)
+	}
 	for _, name := range []string{
 		"", "order-7", "42", "-1.5", "a b", "it's", `5"`, `"`, "«", "--", "a:b", "Null", "[draft] a", "東京", "می\u200cخواهم",
+		"{user1}:cart", "[eu]:7", "{user:1}:cart", "{a}:{b}", "[eu]:[7]", "[::1]:8080", "[1]:7", "[a] at 12:30",
 		"{3F2504E0-4F89-11D3-9A0C-0305E82C3301}", "👩\u200d💻", "❤\ufe0f", "🏴\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f",
 	} {
 		require.Empty(t, describeNameMistake(name), "%q", name)
@@ -144,4 +148,24 @@ func TestSetupChecksOnlyNewStores(t *testing.T) {
 	s.requireArgs(t, exitDryRun, "-outbox-prefix is ignored", "setup", "-outbox-prefix", "out_\r")
 	s.requireArgs(t, exitOK, "1 of 1 store", "setup", "-prefix", "app_\r", "-yes", "-verbatim")
 	s.requireArgs(t, exitOK, "1 of 1 store", "setup", "-prefix", "app_\r", "-yes")
+}
+
+func TestNamesWithBracketsAndQuotedKeysAreAccepted(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newQueueWithRuns(t)
+	for _, name := range []string{"{user1}:cart", "[eu]:7"} {
+		s.requireArgs(t, exitOK, "1 of 1 run", "start", "-yes", name, name, "-label", name+"=1")
+		s.requireArgs(t, exitOK, "1 of 1 run", "signal", "-yes", name, name, "-key", name)
+		s.requireArgs(t, exitOK, "1 of 1 run", "signal", "-yes", name, "go", "-key", `"etag-1"`)
+		s.requireArgs(t, exitOK, "has already had a signal", "signal", "-yes", name, "go", "-key", `"etag-1"`)
+	}
+	s.requireNameRefused(t, "ID is enclosed in quotes", "start", "order", `"etag-1"`)
+	s.requireNameRefused(t, "NAME is enclosed in quotes", "signal", "[eu]:7", `"etag-1"`)
+	for key, want := range map[string]string{
+		"“etag-1”": "enclosed in quotes", "'etag-1'": "enclosed in quotes", `""`: "enclosed in quotes", "\"a\r\"": "carriage return",
+		`{"a":1}`: "looks like JSON",
+	} {
+		s.requireNameRefused(t, want, "signal", "[eu]:7", "go", "-key", key)
+	}
 }
