@@ -79,29 +79,27 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels,
 			Paused: f.paused || f.restored,
 		}
-		list := x.List
+		pages := x.listPages(ctx, opts)
 		if f.finished {
-			list = x.listFinished
+			pages = followCursors(ctx, opts, x.listFinished)
 		}
-		for more := true; more; more = opts.Cursor != "" {
-			page, err := list(ctx, opts)
+		for page, err := range pages {
 			if err == nil && f.restored {
-				page.Items = slices.DeleteFunc(page.Items, func(s mongostore.Summary) bool { return !s.PausedAfterRestore })
+				page = slices.DeleteFunc(page, func(s mongostore.Summary) bool { return !s.PausedAfterRestore })
 			}
 			if err == nil && f.unreachedPayments {
-				page.Items, err = x.runQueries().FilterByUnreachedPayments(ctx, page.Items)
+				page, err = x.runQueries().FilterByUnreachedPayments(ctx, page)
 			}
 			if err != nil {
 				yield(nil, err)
 				return
 			}
-			for _, s := range page.Items {
+			for _, s := range page {
 				x.unlistedStatuses = slices.DeleteFunc(x.unlistedStatuses, func(status string) bool { return status == s.Status })
 				if !yield(newExecutionRow(s), nil) {
 					return
 				}
 			}
-			opts.Cursor = page.Next
 		}
 	}
 }
@@ -134,28 +132,4 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 	}
 	slices.Sort(statuses)
 	return slices.Compact(statuses), nil
-}
-
-// listFinished is like List, but returns finished executions, the most recent first. No index has both that order and the filters, so it
-// filters each page itself. A page may therefore be empty although more follow.
-func (x *executionBackend) listFinished(ctx context.Context, opts mongostore.ListOptions) (*mongostore.Page, error) {
-	const pageSize = 500
-	page, err := x.RecentlyFinished(ctx, opts.Cursor, pageSize)
-	if err == nil {
-		page.Items = slices.DeleteFunc(page.Items, func(s mongostore.Summary) bool { return !matchesListOptions(s, opts) })
-	}
-	return page, err
-}
-
-func matchesListOptions(s mongostore.Summary, opts mongostore.ListOptions) bool {
-	for key, want := range opts.Labels {
-		if value, ok := s.Labels()[key]; !ok || value != want {
-			return false
-		}
-	}
-	return (opts.Statuses == nil || slices.Contains(opts.Statuses, s.Status)) &&
-		(opts.DefinitionID == "" || s.DefinitionID == opts.DefinitionID) &&
-		(opts.ParentID == "" || s.ParentID == opts.ParentID) &&
-		(!opts.Paused || !s.PausedAt.IsZero()) &&
-		strings.HasPrefix(s.ID, opts.IDPrefix)
 }

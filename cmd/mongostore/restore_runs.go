@@ -44,13 +44,15 @@ func (a *app) readRestoredRuns(
 		if err != nil {
 			return nil, err
 		}
-		for s, err := range x.All(ctx, opts) {
+		for page, err := range x.listPages(ctx, opts) {
 			if err != nil {
 				return nil, err
 			}
-			if isWanted(s) {
-				pausedBefore := !s.PausedAt.IsZero() && !s.PausedAfterRestore
-				runs = append(runs, &restoredRun{Queue: store.queueName, ID: s.ID, PausedBefore: pausedBefore, backend: x})
+			for _, s := range page {
+				if isWanted(s) {
+					pausedBefore := !s.PausedAt.IsZero() && !s.PausedAfterRestore
+					runs = append(runs, &restoredRun{Queue: store.queueName, ID: s.ID, PausedBefore: pausedBefore, backend: x})
+				}
 			}
 		}
 	}
