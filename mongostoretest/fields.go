@@ -11,9 +11,16 @@ import (
 // fieldValues maps field paths, such as items[2].cents, to formatted values.
 type fieldValues map[string]string
 
+// maxExtendedPathBytes keeps the keys of fieldValues in proportion to the data, because each key repeats the path of its parent.
+const maxExtendedPathBytes = 256
+
 // addScalarsByFieldPath adds each scalar nested in a JSON value to the map, under a key such as "items[2].cents".
-// Every key starts with path, which is "" for a whole document.
+// Every key starts with path, which is "" for a whole document. A value with a very long path is added whole.
 func (f fieldValues) addScalarsByFieldPath(path string, v any) {
+	if len(path) > maxExtendedPathBytes {
+		f[path] = formatValue(v)
+		return
+	}
 	switch v := v.(type) {
 	case map[string]any:
 		for key, value := range v {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 // This file formats stored data for failure messages.
@@ -112,9 +113,8 @@ func formatExecution(inspection *mongostore.Inspection) string {
 	if s.ActivePath != "" {
 		fmt.Fprintf(&b, ", at %s", s.ActivePath)
 	}
-	var snapshot bytes.Buffer
-	if json.Indent(&snapshot, inspection.Data, "  ", "  ") == nil {
-		fmt.Fprintf(&b, "\n  %s", &snapshot)
+	if snapshot, ok := codec.IndentJSON(inspection.Data, "  "); ok {
+		fmt.Fprintf(&b, "\n  %s", snapshot)
 	}
 	for _, e := range admin.PendingEntries(inspection) {
 		fmt.Fprintf(&b, "\n  pending %s", formatEntry(e))

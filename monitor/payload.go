@@ -1,14 +1,14 @@
 package monitor
 
 import (
-	"bytes"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"unicode/utf8"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 // Payload is stored application data that a page is about to show.
@@ -72,10 +72,9 @@ func (m *monitor) formatPayload(p Payload) (text string) {
 // defaultPayloadText indents JSON, returns other text unchanged, and hex-dumps the start of binary data.
 func defaultPayloadText(data []byte) string {
 	const maxDumpBytes = 1 << 10
-	var lines bytes.Buffer
-	switch {
-	case json.Indent(&lines, data, "", "  ") == nil:
-		return lines.String()
+	switch lines, isJSON := codec.IndentJSON(data, ""); {
+	case isJSON:
+		return lines
 	case utf8.Valid(data):
 		return string(data)
 	case len(data) > maxDumpBytes:

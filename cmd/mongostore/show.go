@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/codec"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -199,14 +199,14 @@ func (a *app) printEntries(title string, all []pendingOrDeadEntry) {
 
 // printJSONSection prints a titled section with the first 40 lines of the indented JSON, or nothing if that is empty or invalid.
 func (a *app) printJSONSection(title string, state json.RawMessage) {
-	var text bytes.Buffer
-	if json.Indent(&text, state, "", "  ") != nil {
+	text, ok := codec.IndentJSON(state, "")
+	if !ok {
 		return
 	}
 	a.printf("\n%s\n", title)
 	const maxLines = 40
 	lines := 0
-	for l := range strings.SplitSeq(text.String(), "\n") {
+	for l := range strings.SplitSeq(text, "\n") {
 		if lines++; lines <= maxLines {
 			a.printf("%s\n", a.fitToTerminalWidth(l, 0))
 		}

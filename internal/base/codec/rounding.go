@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 )
 
@@ -94,26 +95,28 @@ func pathOfLiteral(text []byte, literal string) string {
 	decoder.UseNumber()
 	var tree any
 	_ = decoder.Decode(&tree) // the text is valid
-	path, _ := findNumber(tree, json.Number(literal))
-	return path
+	steps, _ := findNumber(tree, json.Number(literal))
+	slices.Reverse(steps)
+	return strings.Join(steps, "")
 }
 
-func findNumber(tree any, number json.Number) (path string, found bool) {
+// findNumber returns the steps of a path, the last one first. Prepending each step to a string would copy the path once for each level.
+func findNumber(tree any, number json.Number) (steps []string, found bool) {
 	switch tree := tree.(type) {
 	case json.Number:
-		return "", tree == number
+		return nil, tree == number
 	case []any:
 		for i, item := range tree {
-			if path, found := findNumber(item, number); found {
-				return "[" + strconv.Itoa(i) + "]" + path, true
+			if steps, found := findNumber(item, number); found {
+				return append(steps, "["+strconv.Itoa(i)+"]"), true
 			}
 		}
 	case map[string]any:
 		for _, key := range slices.Sorted(maps.Keys(tree)) {
-			if path, found := findNumber(tree[key], number); found {
-				return "." + key + path, true
+			if steps, found := findNumber(tree[key], number); found {
+				return append(steps, "."+key), true
 			}
 		}
 	}
-	return "", false
+	return nil, false
 }
