@@ -112,16 +112,19 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
-	s.logIfPlanDiffers(a, schedulePosition{last, first}, planned)
+	s.logIfPlanDiffers(a, schedulePosition{last: last, next: first}, planned)
 	// Reuse the stored next time. Otherwise a random s.next would give a new time, and add a sleep, at each poll of the previous run.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
 	first, kind := s.reconcileWithPlannedTime(last, first, planned)
+	moved, hasMoved := s.followZoneData(last, a.initial.Calls)
 	switch chosen := a.initial.ChosenTime; {
 	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
 	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive():
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
+	case hasMoved:
+		return continueSchedule(a, moved)
 	// Skip first without calling SleepUntil. After a crash, a stored sleep would make first look like a missed time, which gets a run.
 	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))

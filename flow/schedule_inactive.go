@@ -73,6 +73,10 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
+	if moved, ok := s.followZoneData(p.last, r.Calls); ok {
+		p = moved
+		kind = timeOnSchedule
+	}
 	if kind == timeMissedByOldSchedule { // planned had passed before the deploy and still needs its run, so it stays r's next time
 		if !s.recordDeployTime(r, planned) {
 			return errUnchanged

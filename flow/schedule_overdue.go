@@ -143,6 +143,9 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
+	if moved, ok := s.followZoneData(own.last, r.Calls); ok {
+		return moved.next, timeOnSchedule, true
+	}
 	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
 		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true
 	}

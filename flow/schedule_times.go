@@ -15,7 +15,8 @@ import (
 // pending sleep. The stored value of next is called the planned time.
 type schedulePosition struct {
 	last time.Time
-	next time.Time // zero if the user's function has returned no later time
+	next time.Time      // zero if the user's function has returned no later time
+	loc  *time.Location // the location in which that function has returned next; nil if unknown
 }
 
 func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
@@ -26,7 +27,8 @@ func (p schedulePosition) pendingSleepCalls(now time.Time) map[string]callState 
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
-	return map[string]callState{runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano)): {Since: now, Until: until, Pending: true}}
+	name := runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano))
+	return map[string]callState{name: {Since: now, Until: until, Pending: true, Zone: p.zone()}}
 }
 
 // encodeLastScheduledTime encodes last as JSON. It does not use Config.Codec, which need not support times.
@@ -64,8 +66,9 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last
-	if next := s.next(last).UTC(); next.After(last) {
-		p.next = next
+	if next := s.next(last); next.After(last) {
+		p.next = next.UTC()
+		p.loc = next.Location()
 	}
 	return p
 }

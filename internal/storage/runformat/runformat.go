@@ -200,6 +200,7 @@ type CallState struct {
 	// keep CallState from being compared with ==.
 	Sources string   `json:"sources,omitempty"`
 	Role    StepRole `json:"role,omitempty"`
+	Zone    PlanZone `json:"zone,omitzero"` // set only for the sleep of a fixed schedule
 	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
 	// step is resolved again, because another attempt could repeat the action's effect.
 	MustResolve bool `json:"must_resolve,omitempty"`

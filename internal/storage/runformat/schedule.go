@@ -9,6 +9,14 @@ import (
 // SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
 const SchedulePrefix = "schedule "
 
+// PlanZone is the time zone in which a fixed schedule has computed its next time. The offsets are those at its last and its next time, in
+// seconds east of UTC.
+type PlanZone struct {
+	Name       string `json:"name"`
+	LastOffset int    `json:"last_offset"`
+	NextOffset int    `json:"next_offset"`
+}
+
 // IsSchedule reports whether a run with this ID and workflow is a schedule's own run, as opposed to a run that a schedule starts.
 func IsSchedule(id, workflow string) bool {
 	return id == workflow && strings.HasPrefix(id, SchedulePrefix)
