@@ -58,6 +58,9 @@ func expandRunValue(fields map[string]json.RawMessage, name string) {
 	case json.Unmarshal(fields[name], &v) != nil:
 	case json.Valid(jsonTextOf(v)):
 		fields[name] = jsonTextOf(v)
+		if !json.Valid(fmt.Appendf(nil, "[[[%s]]]", fields[name])) { // package json limits the depth, to which the snapshot adds three levels
+			fields[name] = fmt.Appendf(nil, `"%d bytes, nested too deeply to be shown"`, len(fields[name]))
+		}
 	case v.Binary != nil: // show only the size, because Options.Payload could not redact the value in Base64
 		fields[name] = fmt.Appendf(nil, `"%d bytes, encoded by Config.Codec"`, len(v.Binary))
 	}

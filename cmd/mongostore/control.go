@@ -173,9 +173,9 @@ func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) e
 	case !run.Summary.FinishedAt.IsZero(): // a finished run is skipped; a usage error here would also stop the signals to the other runs
 		return nil
 	case slices.Contains(runformat.Parse(run.Data).AwaitedSignals(), name):
-		return a.checkNewName("-key", key)
+		return a.checkNewSignalKey(key)
 	}
-	return cmp.Or(a.checkNewName("NAME", name), a.checkNewName("-key", key))
+	return cmp.Or(a.checkNewName("NAME", name), a.checkNewSignalKey(key))
 }
 
 // noteOtherAwaitedSignals prints a note if the run is waiting for other signals than name, which may then be misspelled. This is not an

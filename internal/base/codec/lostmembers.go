@@ -19,8 +19,9 @@ func FindLostMember(stored, again []byte, t reflect.Type) (path string, isLost b
 	if stored == nil || again == nil || bytes.Equal(bytes.TrimLeft(stored, jsonSpace), again) {
 		return "", false
 	}
-	path, isLost = findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again), t)
-	return strings.TrimPrefix(path, "."), isLost
+	steps, isLost := findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again), t)
+	slices.Reverse(steps)
+	return strings.TrimPrefix(strings.Join(steps, ""), "."), isLost
 }
 
 func parseTree(text []byte) (tree any) {
@@ -30,7 +31,8 @@ func parseTree(text []byte) (tree any) {
 	return tree
 }
 
-func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool) {
+// findLostMember returns the steps of a path, the last one first, as findNumber does.
+func findLostMember(stored, again any, t reflect.Type) (steps []string, isLost bool) {
 	switch stored := stored.(type) {
 	case map[string]any:
 		members, _ := again.(map[string]any)
@@ -43,10 +45,10 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 			_, isObject := stored[name].(map[string]any)
 			isOmittedStruct := isObject && step != "[]" && memberType != nil && memberType.Kind() == reflect.Struct // omitzero may omit it
 			if !isPresent && !isOmittedStruct {
-				return step, true
+				return []string{step}, true
 			}
-			if path, isLost = findLostMember(stored[name], value, memberType); isLost {
-				return step + path, true
+			if steps, isLost = findLostMember(stored[name], value, memberType); isLost {
+				return append(steps, step), true
 			}
 		}
 	case []any:
@@ -54,12 +56,12 @@ func findLostMember(stored, again any, t reflect.Type) (path string, isLost bool
 		items = append(items, make([]any, max(len(stored)-len(items), 0))...)
 		_, itemType := describeMember(t, "")
 		for i, item := range stored {
-			if path, isLost = findLostMember(item, items[i], itemType); isLost {
-				return "[]" + path, true
+			if steps, isLost = findLostMember(item, items[i], itemType); isLost {
+				return append(steps, "[]"), true
 			}
 		}
 	}
-	return "", false
+	return nil, false
 }
 
 // describeMember returns the path segment (".name" or "[]") and the Go type of the named member of type t. A nil t or memberType means that
