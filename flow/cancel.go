@@ -67,7 +67,7 @@ func (r *run) markCancelled(at time.Time, reason string) {
 // Without this rule, a run that is cancelled and then approved would see the cancellation if a worker was free in between, but the approval
 // if all workers were busy.
 func (c *Context) mustCancelBefore(r *run, s signal, name string) bool {
-	return c.activation.opts.Strict && !r.precedesCancellation(s) && c.mustCancel(r, name)
+	return c.activation.opts.Strict && !c.activation.signals.precedesCancellation(r, s) && c.mustCancel(r, name)
 }
 
 // mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a completed step is not

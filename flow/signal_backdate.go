@@ -20,6 +20,7 @@ func (e engineControl) Backdate(ctx context.Context, id, name string, at time.Ti
 		for i, s := range r.Signals {
 			if s.Name == name && s.At.After(at) {
 				r.Signals[i].At = at.UTC()
+				r.Signals[i].Backdated = true
 			}
 		}
 		r.forceWake(ch)

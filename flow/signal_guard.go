@@ -46,7 +46,7 @@ func (st *signalState) holdWait(r *run, wait string, isLate func(time.Time) bool
 	a := st.activation
 	guard := st.guard.Load()
 	i := slices.IndexFunc(r.Signals, func(s signal) bool {
-		isTimely := !isLate(s.At) && (!isCancel || r.precedesCancellation(s))
+		isTimely := !isLate(s.At) && (!isCancel || st.precedesCancellation(r, s))
 		return guard.covers(s.Name) && isTimely && !a.history.HasConsumed(s.Number) && !st.isSuperseded(s) && !r.IsRequest(s)
 	})
 	if i >= 0 {
@@ -55,11 +55,12 @@ func (st *signalState) holdWait(r *run, wait string, isLate func(time.Time) bool
 	return i >= 0
 }
 
-// precedesCancellation reports whether s was stored before r was cancelled. It reports true if the order is unknown, because an earlier
-// release has cancelled r.
-func (r *run) precedesCancellation(s signal) bool {
-	first := r.CurrentCancellation().FirstLaterSignal
-	return first == 0 || s.Number < first
+// precedesCancellation reports whether s was stored before r was cancelled, or that order is unknown because an earlier release has
+// cancelled r. A guarded signal may also be backdated to before that. Otherwise no operator could supply it to a cancelled run's held wait.
+func (st *signalState) precedesCancellation(r *run, s signal) bool {
+	cause := r.CurrentCancellation()
+	isSupplied := s.Backdated && s.At.Before(cause.At) && st.guard.Load().covers(s.Name)
+	return cause.FirstLaterSignal == 0 || s.Number < cause.FirstLaterSignal || isSupplied
 }
 
 // isSuperseded reports whether the run has read a later signal with the name of s. Its sender has then corrected s.

@@ -29,7 +29,7 @@ func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isL
 			continue
 		}
 		// Left unread, s makes the cancelled run start over, and is handled then. But a guarded wait must not be cancelled past an earlier signal.
-		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) && (!isGuarded || !r.precedesCancellation(s)) {
+		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) && (!isGuarded || !st.precedesCancellation(r, s)) {
 			continue
 		}
 		if isLate(s.At) || c.mustCancelBefore(r, s, name) {

@@ -21,8 +21,8 @@ func (a *app) warnOfCancellation(run *runformat.State, name string) {
 	first := run.CurrentCancellation().FirstLaterSignal
 	isUndelivered := first > 0 && run.CancelReceipt.ValidIn != run.Generation
 	if isUndelivered && slices.ContainsFunc(run.Signals, func(s runformat.Signal) bool { return s.Name == name && s.Number >= first }) {
-		a.logf("the run was cancelled before the signal was stored, and backdate does not change that order, " +
-			"so the wait of a strict run does not read the signal")
+		a.logf("the run was cancelled before the signal was stored; a strict run reads it only if it guards that signal and TIME is before %s, "+
+			"and is then cancelled at its next call", formatTime(run.CurrentCancellation().At))
 	}
 	if deadline := wait.EarlierDeadline(run.Deadline, run.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
 		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; " + seeRestoredRuns)

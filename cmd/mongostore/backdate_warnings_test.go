@@ -44,23 +44,25 @@ func TestSuppliedSignalEndsAHeldWait(t *testing.T) {
 	}
 }
 
-func TestBackdateWarnsThatASignalCannotPrecedeACancellation(t *testing.T) {
+func TestBackdatedSignalPrecedesTheCancellationOfAGuardedRun(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	const warning = "was cancelled before the signal was stored"
 	s, w := newGuardedShipments(t)
 	s.startWait(t, w, "o", "WaitForSignal")
 	require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", "seven", ""))
+	s.clock.Advance(time.Minute)
 	require.NoError(t, s.orders.Cancel(t.Context(), "o"))
 	s.runFor(t, 0)
 
 	s.requireRun(t, "pause -flow o -yes", exitOK)
 	require.NotContains(t, s.requireRun(t, s.backdateLine("o", 0), exitDryRun).err, warning)
 	s.requireRun(t, "signal o shipped 7 -yes", exitOK)
-	s.requireRun(t, s.backdateLine("o", 0)+" -yes", exitOK, warning)
+	s.requireRun(t, s.backdateLine("o", -time.Second)+" -yes", exitOK, warning)
 	s.requireRun(t, "resume -flow o -yes", exitOK)
 	s.catchUp(t)
-	require.Equal(t, "blocked", s.summaryOf(t, "o").ActivePath)
+	require.Equal(t, "DONE", s.summaryOf(t, "o").Status)
+	require.Empty(t, s.bank.keysOf("refund o"))
 }
 
 // ancestry describes the run "top" in the queue "billing". Its child "middle" runs the shipment "o", and both are in the default queue.

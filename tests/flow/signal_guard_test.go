@@ -470,3 +470,33 @@ func TestDiscardSignalsErrors(t *testing.T) {
 		require.ErrorIs(t, s.e.DiscardSignals(mongo.NewSessionContext(s.ctx(), session), "r", "a"), mongostore.ErrInvalid)
 	})
 }
+
+func TestOnlyAGuardedSignalIsBackdatedAheadOfACancellation(t *testing.T) {
+	type supply struct {
+		first   call
+		earlier time.Duration // than the run's timeout
+		status  string
+		effects []string
+	}
+	strictCases(t, map[string]supply{
+		"guarded":    {guardSignals(), time.Minute, "CANCELLED", []string{"charge book"}},
+		"still late": {guardSignals(), 0, "RETRYING", []string{"charge book"}},
+		"unguarded":  {inOrder(), time.Minute, "CANCELLED", []string{"charge book", "refund book"}},
+	}, func(t *testing.T, s *rewindSaga, tc supply) {
+		s.deploy(tc.first, s.charge("book"), awaitParcel, keepActions, s.step("email"))
+		deadline := s.clock.Now().Add(time.Hour)
+		_, err := s.w.Start(s.ctx(), "r", 0, flow.StartOptions{Timeout: time.Hour})
+		require.NoError(t, err)
+		s.drain(s.e)
+		s.sendJSON("shipped", `"seven"`)
+		s.pause("r")
+		s.clock.Advance(2 * time.Hour)
+		require.NoError(t, s.operator.Cancel(s.ctx(), "r"))
+
+		s.sendJSON("shipped", "7")
+		require.NoError(t, runquery.ControlOf(s.operator).Backdate(s.ctx(), "r", "shipped", deadline.Add(-tc.earlier)))
+		s.proceed()
+
+		s.requireOutcome(tc.status, tc.effects...)
+	})
+}

@@ -48,9 +48,9 @@ var flowEdits = []Edit{
 		New: "if a.values == nil || a.initial.IsUndoing() {",
 	},
 	{
-		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/cancel.go",
-		Old: "s.Number >= first",
-		New: "s.Number > first",
+		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/signal_guard.go",
+		Old: "s.Number < cause.FirstLaterSignal",
+		New: "s.Number <= cause.FirstLaterSignal",
 	},
 	{
 		Rule: "flow: strict: a signal overtakes an earlier timeout", File: "flow/cancel.go",

@@ -262,6 +262,7 @@ type Signal struct {
 	// Superseded means that the run has read a later signal with this name, so that this one holds no wait after GuardSignals. The checkpoint
 	// of that later signal shows the same, but ContinueAsNew drops it.
 	Superseded bool `json:"superseded,omitempty"`
+	Backdated  bool `json:"backdated,omitempty"` // an operator has set At
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.
