@@ -59,7 +59,7 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
-		Old: "if !c.park(parkedInWait, changed, state.Until) {\n\t\t\tc.stop()",
+		Old: "if !c.park(parkedInWait, changed, until) {\n\t\t\tc.stop()",
 		New: `if _ = changed; true { return &checkpoint{Kind: runlog.KindError, Message: "suspended"}`,
 	},
 	{
