@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -65,14 +67,41 @@ func (e *Engine) PreviewErase(ctx context.Context, id string) ([]RunRef, error) 
 	return runs, err
 }
 
-// erasedRun is a run that Erase deletes.
+// erasedRun identifies a run that Erase deletes. A tree can have any number of large runs, so each use of a run loads it again.
 type erasedRun struct {
-	run
-	queue    *queue
-	children []*erasedRun
+	queue      *queue
+	id         string
+	parent     RunRef
+	version    int64         // 0 if the run has not been loaded
+	generation bson.ObjectID // tells the run from a later one with the same ID and version
+	isFinished bool
+	children   []*erasedRun
 }
 
-func (r *erasedRun) ref() RunRef { return RunRef{Queue: r.queue.name, ID: r.ID} }
+func (r *erasedRun) ref() RunRef { return RunRef{Queue: r.queue.name, ID: r.id} }
+
+// identify loads the run, and records the state in which it may be erased.
+func (r *erasedRun) identify(ctx context.Context) error {
+	stored := new(run)
+	if err := r.queue.runs.Load(ctx, r.id, stored); err != nil {
+		return err
+	}
+	r.parent = RunRef{Queue: stored.Parent.Queue, ID: stored.ParentID}
+	r.version = stored.Version
+	r.generation = stored.Generation
+	r.isFinished = runformat.IsFinished(stored.Status)
+	return nil
+}
+
+// loadUnchanged returns the whole run, or ErrConflict if anything but Erase has changed it since identify.
+func (r *erasedRun) loadUnchanged(ctx context.Context) (*run, error) {
+	stored := new(run)
+	err := r.queue.runs.Load(ctx, r.id, stored)
+	if err == nil && (stored.Version != r.version || stored.Generation != r.generation) {
+		err = mongostore.ErrNotFound
+	}
+	return stored, r.conflictIfGone(err)
+}
 
 func forEachConcurrently(runs []*erasedRun, do func(*erasedRun) error) error {
 	errs := make([]error, len(runs))
@@ -86,8 +115,7 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 	if err != nil {
 		return nil, err
 	}
-	root := &erasedRun{queue: e.queue}
-	root.ID = id
+	root := &erasedRun{queue: e.queue, id: id}
 	isSeen := map[RunRef]bool{root.ref(): true} // reused IDs can make a run its own descendant
 	for level := []*erasedRun{root}; len(level) > 0; {
 		if err := forEachConcurrently(level, func(r *erasedRun) error { return e.checkAndReadChildren(ctx, r, queues) }); err != nil {
@@ -101,7 +129,7 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 				}
 			}
 		}
-		levels, level = append(levels, slices.DeleteFunc(level, func(r *erasedRun) bool { return r.Version == 0 })), next
+		levels, level = append(levels, slices.DeleteFunc(level, func(r *erasedRun) bool { return r.version == 0 })), next
 	}
 	if len(slices.Concat(levels...)) == 0 {
 		return nil, fmt.Errorf("%w: run %q", mongostore.ErrNotFound, id)
@@ -112,23 +140,26 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 // checkAndReadChildren checks that parent may be erased, and then reads its children. In the other order, a parent could start another
 // child and finish between the two reads, and Erase would miss that child.
 func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, queues []string) error {
-	if err := parent.loadAndCheck(ctx); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+	stored, err := parent.loadAndCheck(ctx)
+	if errors.Is(err, mongostore.ErrNotFound) {
+		stored = new(run)
+	} else if err != nil {
 		if parent.queue != e.queue {
 			err = fmt.Errorf("%w (in the queue %q)", err, parent.queue.name)
 		}
 		return err
 	}
-	queues = slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, parent.ChildQueues))))
-	children, err := e.loadChildrenIn(ctx, queues, []string{parent.ID})
+	queues = slices.Compact(slices.Sorted(slices.Values(slices.Concat(queues, stored.ChildQueues))))
+	children, err := e.identifyChildrenIn(ctx, queues, []string{parent.id})
 	if err != nil {
 		return err
 	}
 	// Other queues may use the parent's ID too.
-	parent.children = slices.DeleteFunc(children, func(child *erasedRun) bool { return child.Parent.Queue != parent.queue.name })
-	return e.checkDeletedChildren(ctx, parent, queues)
+	parent.children = slices.DeleteFunc(children, func(child *erasedRun) bool { return child.parent != parent.ref() })
+	return e.checkDeletedChildren(ctx, parent, slices.Concat(stored.Orphans, stored.KeptGenerations()), queues)
 }
 
-func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string) (children []*erasedRun, _ error) {
+func (e *Engine) identifyChildrenIn(ctx context.Context, queues, parentIDs []string) (children []*erasedRun, _ error) {
 	const maxIDsPerQuery = 1000
 	for _, name := range queues {
 		q, err := e.queueNamed(name)
@@ -136,12 +167,17 @@ func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string)
 			return nil, err
 		}
 		for ids := range slices.Chunk(parentIDs, maxIDsPerQuery) {
-			runs, err := q.loadChildren(ctx, ids)
+			rows, err := q.queries.Children(ctx, ids, 0)
 			if err != nil {
 				return nil, err
 			}
-			for _, r := range runs {
-				children = append(children, &erasedRun{run: *r, queue: q})
+			for _, row := range rows {
+				child := &erasedRun{queue: q, id: row.ID}
+				if err := child.identify(ctx); err == nil {
+					children = append(children, child)
+				} else if !errors.Is(err, mongostore.ErrNotFound) {
+					return nil, err
+				}
 			}
 		}
 	}
@@ -151,10 +187,10 @@ func (e *Engine) loadChildrenIn(ctx context.Context, queues, parentIDs []string)
 // checkDeletedChildren returns ErrConflict if a child of parent has been deleted, as by the retention, but a run still names that child as
 // its parent. Skipping that run could leave the customer's data behind. Erasing it could destroy another customer's data, because another
 // run may have used the deleted child's ID. So the operator must decide.
-func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, queues []string) error {
+func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, generations []bson.ObjectID, queues []string) error {
 	isDeleted := map[string]bool{}
-	for _, generation := range slices.Concat(parent.Orphans, parent.KeptGenerations()) {
-		ids, err := parent.queue.checkpoints.ReadStartedChildren(ctx, generationID{Generation: generation, Run: parent.ID})
+	for _, generation := range generations {
+		ids, err := parent.queue.checkpoints.ReadStartedChildren(ctx, generationID{Generation: generation, Run: parent.id})
 		if err != nil {
 			return err
 		}
@@ -163,18 +199,18 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, qu
 		}
 	}
 	for _, child := range parent.children {
-		delete(isDeleted, child.ID)
+		delete(isDeleted, child.id)
 	}
-	candidates, err := e.loadChildrenIn(ctx, queues, slices.Sorted(maps.Keys(isDeleted)))
+	candidates, err := e.identifyChildrenIn(ctx, queues, slices.Sorted(maps.Keys(isDeleted)))
 	for _, r := range candidates {
-		q, err := e.queueNamed(r.Parent.Queue)
+		q, err := e.queueNamed(r.parent.Queue)
 		if err == nil {
 			// Check only whether r's parent exists. If it does, it is another run that has reused the deleted child's ID.
-			_, _, err = q.leases.CheckPause(ctx, r.ParentID)
+			_, _, err = q.leases.CheckPause(ctx, r.parent.ID)
 		}
 		if errors.Is(err, mongostore.ErrNotFound) {
 			return fmt.Errorf("%w: run %q may descend from %q through the deleted run %q; if it does, first erase that ID in the queue %q",
-				mongostore.ErrConflict, r.ID, parent.ID, r.ParentID, r.Parent.Queue)
+				mongostore.ErrConflict, r.id, parent.id, r.parent.ID, r.parent.Queue)
 		} else if err != nil {
 			return err
 		}
@@ -182,28 +218,33 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, qu
 	return err
 }
 
-// loadAndCheck returns an error unless r may be erased. It first loads r if necessary, which is the case for the root of the tree. Because
-// the load precedes the check, a run that is resumed after the check has a newer version, and the commit in detachCheckpoints fails.
-func (r *erasedRun) loadAndCheck(ctx context.Context) error {
-	if r.Version == 0 {
-		if err := r.queue.runs.Load(ctx, r.ID, &r.run); err != nil {
-			return err
+// loadAndCheck returns the whole run, or an error unless r may be erased. It first identifies r if r is the root of the tree. Because that
+// precedes the check, a run that is resumed after the check has a newer version, and detachCheckpoints fails.
+func (r *erasedRun) loadAndCheck(ctx context.Context) (*run, error) {
+	if r.version == 0 {
+		if err := r.identify(ctx); err != nil {
+			return nil, err
 		}
 	}
-	if _, err := r.queue.checkDeletable(ctx, r.ID); err != nil {
-		return err
+	stored, err := r.queue.checkDeletable(ctx, r.id)
+	if err != nil {
+		return nil, err
 	}
-	isExecuting, err := r.queue.mayStillExecute(ctx, &r.run)
-	if isExecuting || !runformat.IsFinished(r.Status) {
-		return fmt.Errorf("%w: run %q may still be executing a step; wait until its lease has ended", mongostore.ErrConflict, r.ID)
+	isExecuting, err := r.queue.mayStillExecute(ctx, stored)
+	if isExecuting || !r.isFinished {
+		return nil, fmt.Errorf("%w: run %q may still be executing a step; wait until its lease has ended", mongostore.ErrConflict, r.id)
 	}
-	return err
+	return stored, err
 }
 
 // detachCheckpoints switches r to an empty generation, and lists its old generations and its stream in Orphans, for deletion. If Erase
 // deleted the run first, a crash would leave checkpoints that a repeated Erase cannot find. If it deleted the checkpoints first, Resume
 // could reopen the run, which would then repeat its steps.
-func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
+func (e *Engine) detachCheckpoints(ctx context.Context, erased *erasedRun) error {
+	r, err := erased.loadUnchanged(ctx)
+	if err != nil {
+		return err
+	}
 	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations())
 	if r.Stream.Exists() {
 		r.Orphans = append(r.Orphans, r.Stream.Origin)
@@ -212,15 +253,23 @@ func (e *Engine) detachCheckpoints(ctx context.Context, r *erasedRun) error {
 	// Count a restart. Otherwise a Rewind of the parent would conclude from the empty history that r has had no effect, and repeat r.
 	r.Restarts++
 	r.packIfNearlyFull()
-	_, err := r.queue.runs.Commit(ctx, &r.run, mongostore.Changes{})
-	return r.conflictIfGone(err)
+	if _, err := erased.queue.runs.Commit(ctx, r, mongostore.Changes{}); err != nil {
+		return erased.conflictIfGone(err)
+	}
+	erased.version = r.Version
+	erased.generation = r.Generation
+	return nil
 }
 
 func (r *erasedRun) delete(ctx context.Context) error {
-	if err := r.queue.orphanCleaner.DeleteRun(ctx, r.ID, &r.State); err != nil {
+	stored, err := r.loadUnchanged(ctx)
+	if err != nil {
 		return err
 	}
-	isDeleted, err := r.queue.leases.DeleteIfUnchanged(ctx, &r.run)
+	if err := r.queue.orphanCleaner.DeleteRun(ctx, r.id, &stored.State); err != nil {
+		return err
+	}
+	isDeleted, err := r.queue.leases.DeleteIfUnchanged(ctx, stored)
 	if err == nil && !isDeleted {
 		err = mongostore.ErrNotFound
 	}
@@ -231,7 +280,7 @@ func (r *erasedRun) delete(ctx context.Context) error {
 // erase, although other runs of the tree may remain.
 func (r *erasedRun) conflictIfGone(err error) error {
 	if errors.Is(err, mongostore.ErrNotFound) {
-		return fmt.Errorf("%w: run %q has changed during the erasure; repeat the erasure", mongostore.ErrConflict, r.ID)
+		return fmt.Errorf("%w: run %q has changed during the erasure; repeat the erasure", mongostore.ErrConflict, r.id)
 	}
 	return err
 }
