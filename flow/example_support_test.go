@@ -50,6 +50,35 @@ func ExampleEngine_DescribePeriod() {
 	// period 2 charged 1000 on 2024-01-31
 }
 
+// A customer asks why the second month has cost less than the plan. The period's input has the credit.
+func ExampleDescription_DecodeInput() {
+	ctx := context.Background()
+	e, _, done := exampleEngineWithPeriods(flow.Options{KeepPeriods: 12}) // a real program calls mongostore.Connect and flow.New
+	defer done()
+
+	type account struct{ Month, Plan, Credit int }
+	subscription := flow.Register(e, "subscription", func(c *flow.Context, in account) (int, error) {
+		_, err := flow.Step(c, "charge", func(context.Context) (int, error) { return in.Plan - in.Credit, nil })
+		if err != nil || in.Month == 3 {
+			return 0, err
+		}
+		return 0, flow.ContinueAsNew(account{Month: in.Month + 1, Plan: in.Plan, Credit: 914})
+	})
+	_, err := subscription.Start(ctx, "subscription-7", account{Month: 1, Plan: 2000})
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+
+	d, err := e.DescribePeriod(ctx, "subscription-7", 2)
+	exampleCheck(err)
+	var in account
+	var charged int
+	exampleCheck(d.DecodeInput(&in))
+	exampleCheck(d.Checkpoints[0].Decode(&charged))
+	fmt.Println("charged", charged, "for a plan of", in.Plan, "with a credit of", in.Credit)
+	// Output: charged 1086 for a plan of 2000 with a credit of 914
+}
+
 // exampleEngineWithPeriods is like exampleEngineWithClock, with the given options.
 func exampleEngineWithPeriods(opts flow.Options) (e *flow.Engine, clock *mongostoretest.Clock, done func()) {
 	tb, done := mongotest.NewExampleTB()

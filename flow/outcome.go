@@ -103,9 +103,13 @@ func (a *activation) commitOutcome(o outcome) error {
 	defer cancel()
 	a.view.mu.Lock()
 	defer a.view.mu.Unlock()
+	var inputs inputKeeper
 	for droppedCalls := false; ; {
 		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		finished, err := a.applyOutcome(ctx, &r, &ch, o, bug)
+		if err == nil {
+			err = a.retryTransient(ctx, func() error { return inputs.keep(ctx, a.queue, a.view.run, &r) })
+		}
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Period is an ended part of a run's life, whose checkpoints Options.KeepPeriods has kept.
+// Period is an ended part of a run's life, whose input and checkpoints Options.KeepPeriods has kept.
 type Period struct {
 	// Number counts the run's periods from 1. A number that Description.EndedPeriods skips belongs to a period that was not kept.
 	Number int
@@ -25,7 +25,7 @@ type Period struct {
 }
 
 // DescribePeriod is like Describe, for the period with the given number. For an ended period, it sets only Summary, StartedAt, Period,
-// EndedPeriods, Checkpoints, MissingCheckpoints and Actions. Summary and EndedPeriods still describe the run as it is now.
+// EndedPeriods, Checkpoints, MissingCheckpoints, Actions and the input. Summary and EndedPeriods still describe the run as it is now.
 //
 // Returns ErrNotFound if the run does not exist or has not kept that period, ErrDamaged if it cannot be read, and ErrInvalid if id is
 // invalid.
@@ -46,19 +46,31 @@ func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*De
 		return nil, fmt.Errorf("%w: run %q has not kept a period %d", mongostore.ErrNotFound, id, number)
 	}
 	period := r.EndedPeriods[i]
-	checkpoints, err := e.checkpoints.Read(ctx, generationID{Generation: period.Generation, Run: id})
+	checkpoints, input, err := e.checkpoints.ReadPeriod(ctx, generationID{Generation: period.Generation, Run: id})
 	if err != nil {
 		return nil, err
 	}
-	d, state := newDescription(r, stored), runformat.GenerationState{Generation: period.Generation}
+	d := e.newDescription(r, stored)
+	state := runformat.GenerationState{Generation: period.Generation}
 	for _, cp := range checkpoints {
 		if call := runformat.ParseCall(cp.Name); call.Kind == runformat.StepKind && call.Resumes > state.Resumes[call.Name] {
 			state.Resumes = withKey(state.Resumes, call.Name, call.Resumes)
 		}
 	}
 	d.Period, d.MissingCheckpoints = number, max(period.Checkpoints-len(checkpoints), 0)
+	d.input = input
 	d.describeCheckpoints(e, checkpoints, period.Status, &state, period.LacksKeys)
 	return d, nil
+}
+
+// DecodeInput decodes the input of the described period into v.
+// Returns ErrNotFound if the input was not kept, because an earlier release has ended the period or deleted its checkpoints.
+// Returns ErrDamaged if the input does not decode.
+func (d *Description) DecodeInput(v any) error {
+	if d.input.JSON == "" && d.input.Binary == nil {
+		return fmt.Errorf("%w: run %q has not kept the input of period %d", mongostore.ErrNotFound, d.Summary.ID, d.Period)
+	}
+	return d.engine.decodeStored(d.Summary.ID, "input", d.input, v)
 }
 
 const (
@@ -79,6 +91,23 @@ func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now
 	dropped := len(all) - min(max(r.KeepPeriods, 0), len(all))
 	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations()[:dropped])
 	r.EndedPeriods, r.Orphans = all[dropped:], r.Orphans[max(len(r.Orphans)-maxOrphans, 0):]
+}
+
+// inputKeeper stores the input of a period just before the commit that ends the period, so that a crash cannot lose the input. Use one
+// for all tries of that commit. A large write in each try could lose the race against the run's signals forever.
+type inputKeeper struct{ storedFor bson.ObjectID }
+
+// keep stores the input of before, if the change from before to after ends a period and keeps it.
+func (k *inputKeeper) keep(ctx context.Context, q *queue, before, after *run) error {
+	i := len(after.EndedPeriods) - 1
+	if i < 0 || after.EndedPeriods[i].Generation != before.Generation || k.storedFor == before.Generation {
+		return nil
+	}
+	err := q.checkpoints.KeepInput(ctx, before.generationID(), unpackPayload(before.Input), after.EndedPeriods[i].Checkpoints > 0)
+	if err == nil {
+		k.storedFor = before.Generation
+	}
+	return err
 }
 
 func (r *run) periodStartedAt() time.Time {

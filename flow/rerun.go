@@ -42,9 +42,11 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	e, r := w.engine, new(run)
 	var dropped []signal
 	var replaced mongostore.Header
+	var inputs inputKeeper
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
 		replaced, dropped = mongostore.Header{}, nil
+		before := *r
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
 		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
@@ -64,7 +66,10 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		if starts {
 			r.recordLastSignalAtRestart()
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return inputs.keep(ctx, e.queue, &before, r)
 	})
 	switch err = ignoreErrUnchanged(err); {
 	// The signals inherited from the old run leave no space for s. Start the new run without s, so that it reads them and a retry can succeed.

@@ -39,6 +39,7 @@ func TestPeriodAndEraseQueryCostIsProportionalToTheRun(t *testing.T) {
 		rec.Reset()
 		startWith(f, w, "r", rerun) // counts the period's checkpoints
 		require.EqualValues(t, 3, q.requireCost(q.onlyCommand("find flow_checkpoints"), 1, 3).Returned)
+		q.requireCost(q.onlyCommand("update flow_checkpoints"), 1, 1) // keeps its input
 
 		rec.Reset()
 		f.describePeriod(e, 1)

@@ -161,25 +161,27 @@ func commandsPerWake(f *fixture, opts flow.Options, months int) (counts []int) {
 	return counts
 }
 
-func TestKeptPeriodsAddNoCommandToAWake(t *testing.T) {
+func TestKeepingAPeriodCostsOneCommand(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		without := commandsPerWake(f, flow.Options{}, 4)
 		with := commandsPerWake(newFixture(t, f.server), flow.Options{KeepPeriods: 12}, 16)
 
 		t.Logf("commands per wake: %v by default, %v until 12 periods are kept, and then %v", without, with[:12], with[12:])
-		require.Less(t, slices.Min(with[:12]), slices.Min(without), "nothing is deleted until the list is full")
-		require.LessOrEqual(t, slices.Min(with[12:]), slices.Min(without))
+		require.LessOrEqual(t, slices.Min(with[:12]), slices.Min(without), "nothing is deleted until the list is full")
+		require.LessOrEqual(t, slices.Min(with[12:]), slices.Min(without)+1, "one command keeps the input")
 	})
 }
 
 func TestNoPeriodIsKeptByDefault(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		s := subscribe(f, f.engine(flow.Options{}), time.Second)
+		e, rec := engineWithRecorder(f, flow.Options{})
+		s := subscribe(f, e, time.Second)
 
 		s.endMonths(2)
 
+		require.NotContains(t, fmt.Sprint(rec.Commands()), "period_input")
 		f.requirePeriods(s.e)
 		f.requirePeriodNotKept(s.e, 1, 2)
 		require.Equal(t, 3, f.describe(s.e, "r").Period)

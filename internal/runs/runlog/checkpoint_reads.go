@@ -23,8 +23,12 @@ import (
 func (s *Store) Read(ctx context.Context, g GenerationID) ([]*Checkpoint, error) {
 	docs, err := s.reads.Do(ctx, g)
 	all, err := parseCheckpoints(g, docs, err)
-	slices.SortStableFunc(all, func(a, b *Checkpoint) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Seq, b.Seq)) })
+	sortOldestFirst(all)
 	return all, err
+}
+
+func sortOldestFirst(all []*Checkpoint) {
+	slices.SortStableFunc(all, func(a, b *Checkpoint) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Seq, b.Seq)) })
 }
 
 // Count returns the number of checkpoints of a generation.

@@ -69,7 +69,7 @@ func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Ch
 	return parseCheckpoint(g, stored)
 }
 
-// insertDocument inserts a checkpoint or a chunk, and returns the document that is stored under the name, which may be another process's.
+// insertDocument inserts doc, and returns the document that is stored under the name, which may be another process's.
 // It retries for insertRetryPeriod, unless the server rejects the write.
 //
 // Giving up would make the step run again, so the period restarts in two cases. If doc was never sent while other inserts succeeded, it was
@@ -152,10 +152,10 @@ func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*
 	return err
 }
 
-// documentSet is the checkpoints of a GenerationID, or the chunks of a logID.
+// documentSet is the checkpoints and the kept input of a GenerationID, or the chunks of a logID.
 type documentSet interface {
 	owner() GenerationID
-	filter() bson.D
+	filterAll() bson.D
 }
 
 func (g GenerationID) owner() GenerationID { return g }

@@ -165,7 +165,7 @@ func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) erro
 	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
 		filters := make([]bson.D, len(sets))
 		for i, set := range sets {
-			filters[i] = set.filter()
+			filters[i] = set.filterAll()
 		}
 		if err := c.checkpoints.deleteMatching(ctx, filters...); err != nil {
 			c.noteFailure(orphans)

@@ -28,8 +28,8 @@ func (l logID) filterBetween(first, last int64) bson.D {
 	return bson.D{{Key: "_id", Value: l.between(first, last)}, {Key: "_id.run", Value: l.Run}}
 }
 
-// filter selects all chunks.
-func (l logID) filter() bson.D { return l.filterBetween(0, math.MaxInt64) }
+// filterAll selects all chunks.
+func (l logID) filterAll() bson.D { return l.filterBetween(0, math.MaxInt64) }
 
 // chunk is an immutable document with consecutive items of a log.
 type chunk struct {

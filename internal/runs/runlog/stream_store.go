@@ -140,7 +140,7 @@ func (s *Store) countJournaled(ctx context.Context, filter bson.D) (int, error) 
 // trimLog deletes a page of the chunks that were written before cutoff. It always keeps the log's last chunk, because that chunk records
 // where the log ends, and positions must never be reused.
 func (s *Store) trimLog(ctx context.Context, log logID, cutoff time.Time) (more bool, err error) {
-	docs, more, err := s.findPage(ctx, log.filter(), rawbson.Op("at", 1), 1, chunksPerPage)
+	docs, more, err := s.findPage(ctx, log.filterAll(), rawbson.Op("at", 1), 1, chunksPerPage)
 	expired := 0
 	for ; expired < len(docs)-1; expired++ {
 		if at, _ := docs[expired].Lookup("at").TimeOK(); !at.Before(cutoff) {
