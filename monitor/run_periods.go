@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"encoding/json"
 	"errors"
 	"net/http"
 	"slices"
@@ -17,11 +18,13 @@ type periodRow struct {
 	Started, Ended timeView
 }
 
-// periodPage shows the steps of one ended period. It has no forms.
+// periodPage shows the input and the steps of one ended period. It has no forms.
 type periodPage struct {
 	*runPage
 	Shown   periodRow
 	Missing int // the checkpoints that have been deleted
+
+	LacksInput bool
 }
 
 func newPeriodRows(r *pageRequest, d *flow.Description) (rows []periodRow) {
@@ -52,10 +55,21 @@ func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executi
 		return page, errPeriodNotKept
 	}
 	p.Shown, p.EndedPeriod, p.HidesValues = p.Periods[i], r.query.Get("period"), m.runs.hasCustomCodec
+	m.setPeriodInput(p, d)
 	if p.Family, err = m.readFamily(r, p.ID, p.Stored.ChildQueues); err != nil {
 		return page, err
 	}
 	page.templateName, page.templateData = "run_period", p
 	p.Chart, err = m.newStepChart(r, p.runPage, d)
 	return page, err
+}
+
+// setPeriodInput shows no input with a custom codec, for the reason given at setValue.
+func (m *monitor) setPeriodInput(p *periodPage, d *flow.Description) {
+	if p.HidesValues {
+		return
+	}
+	var input json.RawMessage
+	p.LacksInput = errors.Is(d.DecodeInput(&input), mongostore.ErrNotFound)
+	p.Input = m.newRunValueView(p.executionPage, Input, input)
 }

@@ -208,6 +208,48 @@ func TestPeriodPageEscapesAndRedactsText(t *testing.T) {
 	require.NotContains(t, page.Body, "receipt")
 }
 
+// endPeriodWithSecret leaves the run "r" with a kept period, whose input no other period has.
+func (r *periodRuns) endPeriodWithSecret(t *testing.T) (address string) {
+	t.Helper()
+	r.Start(t, "r", "first", func(c *flow.Context, in any) (any, error) {
+		switch in {
+		case "first":
+			return nil, flow.ContinueAsNew("<b>secret")
+		case "last":
+			return nil, nil
+		}
+		return nil, flow.ContinueAsNew("last")
+	})
+	return runURL("r") + "&period=2"
+}
+
+func TestPeriodPageShowsAndRedactsTheInput(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	r := newPeriodRuns(t)
+	address := r.endPeriodWithSecret(t)
+	require.Contains(t, monitortest.Get(t, r.pages, address).Body, "&lt;b&gt;secret")
+
+	redact := func(p monitor.Payload) string { return fmt.Sprintf("hidden %s of %s", p.Kind, p.ID) }
+	page := monitortest.Get(t, monitor.New(r.Engine.Store(), monitor.Options{Payload: redact}), address)
+	require.Contains(t, page.Body, "hidden input of r")
+	require.NotContains(t, page.Body, "secret")
+
+	_, err := r.Client.Database(r.Database).Collection("flow_checkpoints").DeleteMany(t.Context(), bson.M{})
+	require.NoError(t, err)
+	requireText(t, r.pages, address, "The input was not kept")
+}
+
+func TestPeriodPageDoesNotDecodeTheInputWithACustomCodec(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	r := &periodRuns{Runs: monitortest.NewRuns(t, maskingCodec{})}
+	r.Engine = storetest.NewEngine(t, r.Store, flow.Options{KeepPeriods: 2})
+	address := r.endPeriodWithSecret(t)
+	text := requireText(t, monitor.New(r.Engine.Store(), monitor.Options{}), address, "The input is not shown")
+	require.NotContains(t, text, "secret")
+}
+
 func TestRunPageNamesThePauseAfterARestore(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -37,10 +37,14 @@ func (x *executionBackend) showPeriod(ctx context.Context, id string, number int
 		return err
 	case call != "":
 		return a.printKeyOf(run, call)
-	case a.jsonOutput:
-		return a.printJSON(newRunDetails(run))
 	}
-	newRunDetails(run).printPeriod(a, id)
+	d := newRunDetails(run)
+	err = run.DecodeInput(&d.Input) // Input also stays empty if it needs the application's Codec
+	d.MissingInput = errors.Is(err, mongostore.ErrNotFound)
+	if a.jsonOutput {
+		return a.printJSON(d)
+	}
+	d.printPeriod(a, id)
 	return nil
 }
 
@@ -79,8 +83,20 @@ func (d *runDetails) printPeriod(a *app, id string) {
 		a.printf("\nincomplete: %s been deleted, for example by an engine of an earlier release\n",
 			pluralize(d.MissingCheckpoints, "checkpoint has", "checkpoints have"))
 	}
+	d.printInput(a)
 	d.printEffects(a)
 	d.printCheckpoints(a)
+}
+
+func (d *runDetails) printInput(a *app) {
+	switch {
+	case d.MissingInput:
+		a.printf("\nthe input was not kept, for example because an earlier release ended the period\n")
+	case d.Input == nil:
+		a.printf("\nthe input is not shown, because it cannot be decoded without the application's codec\n")
+	default:
+		a.printJSONSection("input", d.Input)
+	}
 }
 
 func (p periodRow) summary() string {

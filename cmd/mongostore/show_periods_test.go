@@ -147,3 +147,31 @@ func TestKeyOfAStepIsThatOfItsLatestRetry(t *testing.T) {
 	require.Equal(t, runResult{exitOK, keys[2] + "\n", ""}, s.requireShell(t, "show r -key-of 'step charge'", exitOK))
 	s.requireShell(t, "show r -key-of 'step chrage'", exitOK, "check the spelling")
 }
+
+func TestShowPrintsThePeriodsInput(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newBankShop(t)
+	s.subscribe(t, "sub", 3)
+	showJSON := func(period int) map[string]any {
+		return s.requireRun(t, fmt.Sprint("show sub -json -period ", period), exitOK).jsonLines(t)[0]
+	}
+	changeInputs := func(update bson.M) {
+		_, err := s.coll("flow_checkpoints").UpdateMany(t.Context(), bson.M{"period_input": bson.M{"$exists": true}}, update)
+		require.NoError(t, err)
+	}
+	for period := 1; period <= 3; period++ {
+		s.requireRun(t, fmt.Sprint("show sub -period ", period), exitOK, fmt.Sprintf("\ninput\n%d\n", period))
+		require.EqualValues(t, period, showJSON(period)["input"])
+		require.NotContains(t, showJSON(period), "missing_input")
+	}
+
+	changeInputs(bson.M{"$set": bson.M{"period_input": []byte{0xff}}})
+	s.requireRun(t, "show sub -period 1", exitOK, "cannot be decoded without the application's codec")
+	require.NotContains(t, showJSON(1), "input")
+	require.NotContains(t, showJSON(1), "missing_input")
+
+	changeInputs(bson.M{"$unset": bson.M{"period_input": 1}})
+	s.requireRun(t, "show sub -period 1", exitOK, "the input was not kept")
+	require.Equal(t, true, showJSON(1)["missing_input"])
+}

@@ -40,6 +40,8 @@ type runDetails struct {
 	Period             int                 `json:"period"`
 	EndedPeriods       []periodRow         `json:"ended_periods,omitempty"`
 	MissingCheckpoints int                 `json:"missing_checkpoints,omitempty"`
+	Input              json.RawMessage     `json:"input,omitempty"`         // only with -period
+	MissingInput       bool                `json:"missing_input,omitempty"` // only with -period
 	KeysByCall         map[string]string   `json:"idempotency_keys,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
