@@ -282,7 +282,9 @@ func TestPackedInputIsKeptAsJSON(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{KeepPeriods: 1})
 		start(f, registerCountdown(e), "r", "xy")
-		patchSnapshot(f, e, "r", func(fields map[string]any) { fields["input"] = map[string]any{"binary": []byte(`"ab"`), "is_json": true} })
+		patchSnapshot(f, e, "r", func(fields map[string]any) {
+			fields["input"] = map[string]any{"binary": []byte(`"ab"`), "is_json": true}
+		})
 
 		f.drain(e)
 
