@@ -33,7 +33,7 @@ type Description struct {
 	FailedAttempts []Attempt
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
-	// RejectedSignals are the signals that a WaitForSignal has skipped because they do not decode, oldest first.
+	// RejectedSignals are the signals that a WaitForSignal has skipped because they do not decode, and the discarded ones.
 	RejectedSignals []RejectedSignal
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
@@ -83,7 +83,8 @@ type Attempt struct {
 
 // RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
 // tries to decode it at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
-// A request of Engine.Ask is dropped at once.
+// A request of Engine.Ask is dropped at once. A signal that Engine.DiscardSignals has dropped is listed too, with an Error that begins with
+// "was discarded".
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string

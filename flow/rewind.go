@@ -158,6 +158,9 @@ func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
 	}
 	w.resetState(&r, next.Generation)
 	r.reopenInDoubt(&ch, w.now())
+	if err := new(inputKeeper).keep(ctx, w.queue, w.run, &r); err != nil {
+		return err
+	}
 	if err := w.commit(ctx, &r, ch); err != nil {
 		return err
 	}
