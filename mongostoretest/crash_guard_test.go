@@ -29,7 +29,9 @@ func TestCrashNeverLetsAGuardedWaitEnd(t *testing.T) {
 		require.NoError(t, err)
 		s := scene{effects, engine, clock}
 		send := func(name, payload string) func(context.Context) error {
-			return func(ctx context.Context) error { return engine.Signal(ctx, "r", name, json.RawMessage(payload), payload) }
+			return func(ctx context.Context) error {
+				return engine.Signal(ctx, "r", name, json.RawMessage(payload), payload)
+			}
 		}
 		calls := steps{
 			startStep(registerGuardedJob(s), 0, flow.StartOptions{}),
