@@ -168,7 +168,9 @@ func (c *Context) endCall() {
 func (c *Context) replayCall(name string) *checkpoint {
 	a := c.activation
 	cp := a.history.Get(name)
-	if c.reserveName(name, cp); cp == nil {
+	c.reserveName(name, cp)
+	c.noteCallForLog(name, cp)
+	if cp == nil {
 		return c.handleMissingCheckpoint(name)
 	}
 	c.cancelGuard.replayedCheckpoint()
@@ -181,7 +183,6 @@ func (c *Context) reserveName(name string, cp *checkpoint) {
 	if isDuplicate := c.markCallReached(name, cp); isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; %s", name, hint))
 	}
-	c.noteCallForLog(name, cp)
 }
 
 // handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, or an invented checkpoint in a dry run.

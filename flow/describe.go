@@ -54,8 +54,7 @@ type Description struct {
 	// them. Checkpoints and Actions are then incomplete.
 	MissingCheckpoints int
 
-	engine     *Engine
-	input      payload
+	input      *describedInput // a pointer, so that printing a Description does not print the input
 	generation generationID
 	keysByCall map[string]string // the idempotency keys of the calls that have a checkpoint
 }
@@ -160,8 +159,8 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 	return e.describeCurrent(ctx, r, stored)
 }
 
-func (e *Engine) newDescription(r *run, stored *mongostore.Inspection) *Description {
-	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), Period: r.PeriodNumber(), engine: e}
+func newDescription(r *run, stored *mongostore.Inspection) *Description {
+	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), Period: r.PeriodNumber()}
 	for _, p := range r.EndedPeriods {
 		d.EndedPeriods = append(d.EndedPeriods, Period{p.Number, p.StartedAt, p.EndedAt, p.EndedBy, p.Status})
 	}
@@ -190,8 +189,8 @@ func (e *Engine) describeCurrent(ctx context.Context, r *run, stored *mongostore
 		return nil, err
 	}
 	id := stored.Summary.ID
-	d := e.newDescription(r, stored)
-	d.input = r.Input
+	d := newDescription(r, stored)
+	d.input = &describedInput{e, r.Input}
 	d.UnreachedPayments = slices.Sorted(maps.Keys(r.UnreachedPayments))
 	d.describeCheckpoints(e, checkpoints, r.Status, &r.GenerationState, r.LacksKeys())
 	for _, attempt := range r.FailedAttempts {

@@ -129,7 +129,8 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 				}
 			}
 		}
-		levels, level = append(levels, slices.DeleteFunc(level, func(r *erasedRun) bool { return r.version == 0 })), next
+		levels = append(levels, slices.DeleteFunc(level, func(r *erasedRun) bool { return r.version == 0 }))
+		level = next
 	}
 	if len(slices.Concat(levels...)) == 0 {
 		return nil, fmt.Errorf("%w: run %q", mongostore.ErrNotFound, id)

@@ -27,7 +27,7 @@ func ExampleContext_GuardSignals() {
 	exampleCheck(err)
 	drain()
 
-	exampleCheck(e.Signal(ctx, "order-1", "shiped", "parcel-7", ""))
+	exampleCheck(e.Signal(ctx, "order-1", "shippd", "parcel-7", ""))
 	clock.Advance(48 * time.Hour)
 	drain()
 	d, err := e.Describe(ctx, "order-1")
@@ -35,12 +35,12 @@ func ExampleContext_GuardSignals() {
 	cause, _, _ := strings.Cut(d.Pending[0].Error, "\n") // the other line has the remedies
 	fmt.Println(cause)
 
-	exampleCheck(e.DiscardSignals(ctx, "order-1", "shiped"))
+	exampleCheck(e.DiscardSignals(ctx, "order-1", "shippd"))
 	drain()
 	_, err = run.Result(ctx)
 	fmt.Println(err)
 	// Output:
-	// workflow "order" holds the wait "signal shipped#1", because the signal "shiped" is unread
+	// workflow "order" holds the wait "signal shipped#1", because the signal "shippd" is unread
 	// flow: run "order-1" of workflow "order" failed: flow: timeout
 }
 
@@ -54,12 +54,12 @@ func ExampleEngine_DiscardSignals() {
 	})
 	_, err := order.Start(ctx, "order-1", 1200)
 	exampleCheck(err)
-	exampleCheck(e.Signal(ctx, "order-1", "shiped", "parcel-7", ""))
+	exampleCheck(e.Signal(ctx, "order-1", "shippd", "parcel-7", ""))
 
-	exampleCheck(e.DiscardSignals(ctx, "order-1", "shiped"))
+	exampleCheck(e.DiscardSignals(ctx, "order-1", "shippd"))
 
 	d, err := e.Describe(ctx, "order-1")
 	exampleCheck(err)
 	fmt.Println(d.UnreadSignals, d.RejectedSignals[0].Name, d.RejectedSignals[0].Error)
-	// Output: 0 shiped was discarded
+	// Output: 0 shippd was discarded
 }

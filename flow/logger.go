@@ -3,6 +3,7 @@ package flow
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -10,13 +11,13 @@ import (
 
 // Logger returns Config.Logger with the run's ID as the attribute "run". The logger writes each line once, although the function is
 // replayed: it is silent in dry runs, and while the branch repeats code that has already run. It stores nothing, so a deploy may add or
-// remove lines anywhere. A crash or a shutdown may repeat a line.
+// remove lines anywhere. A crash, a panic or a shutdown may repeat a line.
 //
 // In a branch of Parallel, ForEach or Map, call Logger on that branch's Context. Logger is allowed in steps, where every attempt writes its
 // lines. The logger is safe for concurrent use.
 //
-// A line that follows the result of a child is written when the function makes its next call other than Child.Wait, or returns. At the end
-// of a branch, such a line thus appears once all branches have returned.
+// A line that follows the result of a child, or begins an item of a Map, is formatted and written when the function reaches its next step,
+// wait or child, or returns. Child.Wait does not count. At the end of a branch, such a line thus appears once all branches have returned.
 func (c *Context) Logger() *slog.Logger {
 	return slog.New(replayHandler{c, c.activation.cfg.Logger.Handler()}).With("run", c.RunID())
 }
@@ -44,7 +45,15 @@ func (a *activation) logModeAfter(cp *checkpoint) logMode {
 	switch {
 	case cp == nil:
 		return logAtOnce
-	case cp.Resolved, !a.clean.beganClean: // an operator has stored cp, or its process may have crashed before the next line
+	case cp.Resolved: // an operator has stored cp
+		return logIfNextCallIsNew
+	}
+	return a.logModeInReplay()
+}
+
+// logModeInReplay returns the mode for code that an earlier activation has reached. A crash or a panic may have ended that code early.
+func (a *activation) logModeInReplay() logMode {
+	if !a.clean.beganClean || strings.HasPrefix(a.initial.Blocked.Error, "panic: ") {
 		return logIfNextCallIsNew
 	}
 	return logNothing
@@ -55,10 +64,11 @@ func (a *activation) logModeAtStart() logMode {
 	if a.history.Count()+len(a.initial.Calls) == 0 {
 		return logAtOnce
 	}
-	return logNothing
+	return a.logModeInReplay()
 }
 
-// noteCallForLog writes the undecided lines if no activation has reached the named call before, and otherwise drops them.
+// noteCallForLog writes the undecided lines if no activation has reached the named call before, and otherwise drops them. Do not call it
+// for Version or Now, which a deploy may add in the middle of code that has already run.
 func (c *Context) noteCallForLog(name string, cp *checkpoint) {
 	for _, write := range c.log.takeUndecided() {
 		_, hasState := c.activation.initial.Calls[name]
@@ -124,13 +134,17 @@ type replayHandler struct {
 }
 
 func (h replayHandler) mode() logMode {
-	switch c := h.branch; {
-	case c.activation.dryRuns.isActive(), c.stopped.Load(): // a deferred line would otherwise appear each time that the run is suspended
+	c := h.branch
+	// The function's deferred calls run each time that its branch stops, and must not log each time.
+	if c.activation.dryRuns.isActive() || c.stopped.Load() {
 		return logNothing
-	case c.inCall.Load(): // a step is logging, or a branch with its parent's logger, whose lines are better repeated than lost
+	}
+	// During a call, the line usually comes from a step. It can also come from a branch that uses its parent's logger. The mode of that branch
+	// is unknown, and a repeated line is better than a lost one.
+	if c.inCall.Load() {
 		return logAtOnce
 	}
-	return h.branch.log.currentMode()
+	return c.log.currentMode()
 }
 
 func (h replayHandler) Enabled(ctx context.Context, level slog.Level) bool {

@@ -121,7 +121,9 @@ func (p *mapCall) mayBeginItem() bool {
 func (p *mapCall) beginItem() {
 	index := len(p.items)
 	item := &mapItem{owner: p, branch: p.caller.newBranch(index), isReplaying: !p.isBegunCountExact || index < p.begunBeforeActivation}
-	if item.branch.mapItem = item; item.isReplaying {
+	item.branch.log.setMode(logIfNextCallIsNew) // the code before the Map does not show whether an earlier activation has begun this item
+	item.branch.mapItem = item
+	if item.isReplaying {
 		p.replayingItems++
 	}
 	p.items, p.unusedConcurrency, p.runningItems = append(p.items, item), p.unusedConcurrency-1, p.runningItems+1
@@ -215,7 +217,7 @@ func (p *mapCall) stopBeginningItems() {
 func (p *mapCall) nextItemPrecedesCheckpoint() bool {
 	c, own := p.caller, p.caller.path
 	defer func() { c.path = own }()
-	c.path = c.newBranch(p.Begun).path
+	c.path = c.pathOfBranch(p.Begun)
 	return c.activation.dryRuns.precedesCheckpoint(c, p.name)
 }
 

@@ -117,7 +117,7 @@ func (a *activation) commitOutcome(o outcome) error {
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
-			if bug == nil && r.Blocked.Pending { // a held wait blocks the run, which only the commit decides
+			if bug == nil && r.Blocked.Pending { // a held wait has blocked the run; see applyFinalProgress
 				a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
 			}
 			a.afterCommit(&r, finished, o)
@@ -176,11 +176,15 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	isDue = wasInterrupted || bug == nil && (a.branches.hasYielded || a.failure != nil || a.signals.hasUncheckedLocked(r) || isHoldOutdated)
 	if bug != nil {
 		r.Blocked = a.blockedState(bug)
-	} else if r.Blocked = (callState{}); a.failure == nil || a.calls.hasNewCheckpoint || o.returned {
-		// A replay that failed before any new checkpoint keeps the stored labels, because it may have missed a later SetLabel.
+	} else {
+		r.Blocked = callState{}
+	}
+	// A replay that failed before any new checkpoint keeps the stored labels, because it may have missed a later SetLabel.
+	if bug == nil && (a.failure == nil || a.calls.hasNewCheckpoint || o.returned) {
 		r.Labels = maps.Clone(a.labels)
 	}
-	if r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil)); bug != nil {
+	r.Failing = a.attempts.longestFailingLocked(r, !a.calls.hasNewCheckpoint && (a.branches.hasYielded || a.failure != nil))
+	if bug != nil {
 		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
 	// Unlike a bug, a held wait has stopped no other branch. Those keep their tickets, because one of them may still read the signal.

@@ -81,10 +81,13 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
 	inherited.signalWaitCounts, inherited.resumableFailures, inherited.passedActions = maps.Clone(c.signalWaitCounts), nil, nil
-	path := c.path + branchPath(strconv.Itoa(c.parallelCallCount)+"."+strconv.Itoa(index)+"/")
-	branch := &Context{activation: c.activation, branchState: inherited, path: path, hasMadeCall: true, mapItem: c.mapItem}
+	branch := &Context{activation: c.activation, branchState: inherited, path: c.pathOfBranch(index), hasMadeCall: true, mapItem: c.mapItem}
 	branch.log.inherit(&c.log)
 	return branch
+}
+
+func (c *Context) pathOfBranch(index int) branchPath {
+	return c.path + branchPath(strconv.Itoa(c.parallelCallCount)+"."+strconv.Itoa(index)+"/")
 }
 
 // joinBranches merges the states of the ended branches into their parent c. If a branch has stopped instead of returning, c stops too.

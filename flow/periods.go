@@ -50,7 +50,7 @@ func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*De
 	if err != nil {
 		return nil, err
 	}
-	d := e.newDescription(r, stored)
+	d := newDescription(r, stored)
 	state := runformat.GenerationState{Generation: period.Generation}
 	for _, cp := range checkpoints {
 		if call := runformat.ParseCall(cp.Name); call.Kind == runformat.StepKind && call.Resumes > state.Resumes[call.Name] {
@@ -58,19 +58,24 @@ func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*De
 		}
 	}
 	d.Period, d.MissingCheckpoints = number, max(period.Checkpoints-len(checkpoints), 0)
-	d.input = input
+	d.input = &describedInput{e, input}
 	d.describeCheckpoints(e, checkpoints, period.Status, &state, period.LacksKeys)
 	return d, nil
+}
+
+type describedInput struct {
+	engine *Engine
+	payload
 }
 
 // DecodeInput decodes the input of the described period into v.
 // Returns ErrNotFound if the input was not kept, because an earlier release has ended the period or deleted its checkpoints.
 // Returns ErrDamaged if the input does not decode.
 func (d *Description) DecodeInput(v any) error {
-	if d.input.JSON == "" && d.input.Binary == nil {
+	if d.input == nil || d.input.JSON == "" && d.input.Binary == nil {
 		return fmt.Errorf("%w: run %q has not kept the input of period %d", mongostore.ErrNotFound, d.Summary.ID, d.Period)
 	}
-	return d.engine.decodeStored(d.Summary.ID, "input", d.input, v)
+	return d.input.engine.decodeStored(d.Summary.ID, "input", d.input.payload, v)
 }
 
 const (

@@ -125,11 +125,19 @@ func isWaitName(name string) bool {
 
 func (w *rewind) selectSignals() error {
 	w.signals = slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
+	isReadDropped := map[string]bool{} // by the name of a signal
 	for _, cp := range w.dropped {
-		if cp.Kind == runlog.KindSignal && cp != w.from {
-			name := runformat.ParseCall(cp.Name).Name
+		if cp.Kind != runlog.KindSignal {
+			continue
+		}
+		name := runformat.ParseCall(cp.Name).Name
+		isReadDropped[name] = true
+		if cp != w.from {
 			w.signals = append(w.signals, signal{Number: cp.Signal, Name: name, Payload: cp.Data, At: cmp.Or(cp.SentAt, cp.At)})
 		}
+	}
+	for i, s := range w.signals { // a rejected signal counts again if the run may not have read its correction any more
+		w.signals[i].Superseded = s.Superseded && !isReadDropped[s.Name]
 	}
 	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
 	if !areWithinSignalLimits(w.signals) {
@@ -199,7 +207,8 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
 	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{
-		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next, HasCall: true,
+		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
+		NextSeq: w.kept.LastSeq + 1, Branch: w.from.Branch,
 	}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {

@@ -18,7 +18,7 @@ func (e engineControl) Backdate(ctx context.Context, id, name string, at time.Ti
 	}
 	return e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
 		for i, s := range r.Signals {
-			if s.Name == name && s.At.After(at) {
+			if s.Name == name && !s.At.Before(at) {
 				r.Signals[i].At = at.UTC()
 				r.Signals[i].Backdated = true
 			}

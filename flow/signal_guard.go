@@ -18,7 +18,7 @@ import (
 // once the run has read a later one with its name. An unanswered request of Engine.Ask never holds a wait.
 //
 // The names in except are exempt from the guard. List each signal that may arrive before its stage, that the workflow ignores, or that has
-// more members than its reader.
+// more members than its reader. Such a signal has none of these protections.
 //
 // The guard applies to all branches, and a later call replaces except. It stores nothing, so a deploy may add or remove it. See
 // docs/flow/signals.md#guarding-signals.
@@ -55,8 +55,21 @@ func (st *signalState) holdWait(r *run, wait string, isLate func(time.Time) bool
 	return i >= 0
 }
 
+// keepUnreadSignalsTimely moves the start of a new, held wait to the time of the latest unread signal. A new poll accepts every stored
+// signal, even one from a sender whose clock is ahead. A replay would otherwise take that signal for a late one, and time out.
+func (a *activation) keepUnreadSignalsTimely(wait string, state callState) callState {
+	for _, s := range a.view.latest().Signals {
+		if s.At.After(state.Since) {
+			state.Since = s.At
+		}
+	}
+	a.calls.setPending(wait, state)
+	return state
+}
+
 // precedesCancellation reports whether s was stored before r was cancelled, or that order is unknown because an earlier release has
-// cancelled r. A guarded signal may also be backdated to before that. Otherwise no operator could supply it to a cancelled run's held wait.
+// cancelled r. A guarded signal also precedes the cancellation if it is backdated to an earlier time. Otherwise no operator could supply
+// the signal for the held wait of a cancelled run.
 func (st *signalState) precedesCancellation(r *run, s signal) bool {
 	cause := r.CurrentCancellation()
 	isSupplied := s.Backdated && s.At.Before(cause.At) && st.guard.Load().covers(s.Name)
@@ -97,15 +110,16 @@ func (st *signalState) blockingBugLocked(r *run) (bug *bugError, isOutdated bool
 // heldWaitBug returns the error of a run that s blocks. causes.ParseDifference reads it. The error omits s.Error, which can quote the
 // payload.
 func heldWaitBug(workflow, wait string, s signal) *bugError {
-	remedy := "If a deploy has renamed the signal, read both names; see docs/flow/signals.md#renaming-a-signal. " +
-		"If the signal is early or repeated, or the workflow ignores it, pass its name to GuardSignals. " +
-		"If the sender has misspelt it, supply the right signal with the commands pause, signal, backdate and resume, and discard the other."
+	remedy := "If a deploy has renamed the signal, read both names, and pass the new name to GuardSignals during the old wait " +
+		"(docs/flow/signals.md#renaming-a-signal). If the awaited event has happened, supply its signal"
 	if s.Error != "" {
-		remedy = "If the reader's type is wrong, fix it or roll back: the payload does not decode, or has a member that the type would lose. " +
-			"Engine.Describe and the command show give the reason. To ignore further members, pass the signal's name to GuardSignals. " +
-			"If the payload is wrong, supply the right one with the commands pause, signal, backdate and resume."
+		remedy = "If the reader's type is wrong, fix it or roll back. The payload does not decode, or has a member that the type would lose; " +
+			"see Engine.Describe or `mongostore show`. For a lost member, add a field with that name, and use it if a deploy has renamed the field. " +
+			"If the payload is wrong, supply the right signal"
 	}
-	const format = "workflow %q holds the wait %q, because the signal %q is unread\n%s " +
-		"To let the wait time out or be cancelled, call Engine.DiscardSignals or the command discard-signals."
+	const format = "workflow %q holds the wait %q, because the signal %q is unread\n" +
+		"%s with the commands pause, signal, backdate and resume (docs/runbook.md#a-run-is-blocked-by-an-unread-signal). " +
+		"If the signal should not count, drop it with Engine.DiscardSignals or the command discard-signals, or pass its name to GuardSignals. " +
+		"The wait then times out or is cancelled, so the run may undo its actions."
 	return &bugError{message: fmt.Sprintf(format, workflow, wait, s.Name, remedy)}
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// signalState is what an activation has learned about unread signals. It is guarded by activation.stateMu.
+// signalState is what an activation has learned about unread signals. activation.stateMu guards its fields, except guard.
 type signalState struct {
 	activation        *activation
 	guard             atomic.Pointer[signalGuard] // nil until the function calls GuardSignals

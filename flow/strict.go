@@ -12,7 +12,8 @@ import (
 
 // HasCall reports whether the run has stored the call with the given name. A stored call is a checkpoint, a wait that the run has
 // reached, or a step with a failed, postponed or interrupted attempt. HasCall lets changed code keep a call for only the runs that
-// have made it. It is also true for the call to which Engine.Rewind has last rewound the run, so that the run repeats that call.
+// have made it. It is also true for the call to which Engine.Rewind has last rewound the run, so that the run repeats that call,
+// unless the call's branch has since gone on without it.
 //
 // name is as in Checkpoint.Name, such as "step pay", "sleep month", "signal shipped#1" or "start " and a child's ID. "step pay" and
 // "action pay" mean the same. Any other kind of name blocks the run.
@@ -37,8 +38,24 @@ func (c *Context) HasCall(name string) bool {
 	if names == nil || call.Name == "" || call.Kind == runformat.SignalKind && call.Wait < 1 {
 		c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
 	}
+	return slices.ContainsFunc(names, a.isStoredCall) || a.isAtRewoundCall(names)
+}
+
+// isAtRewoundCall reports whether the run was last rewound to one of the names, and has not gone on without that call. Code that lacks the
+// call may have made a renamed one instead, whose effect the call would repeat.
+func (a *activation) isAtRewoundCall(names []string) bool {
 	rewind := a.initial.CurrentRewind()
-	return slices.ContainsFunc(names, a.isStoredCall) || rewind.HasCall && slices.Contains(names, a.initial.currentCall(rewind.From))
+	if rewind.NextSeq == 0 || !slices.Contains(names, a.initial.currentCall(rewind.From)) {
+		return false
+	}
+	for name, cp := range a.history.All() {
+		kind := runformat.ParseCall(name).Kind
+		mayPrecedeCall := name == runformat.VersionCall || kind == runformat.NowKind || kind == runformat.KeepKind || kind == runformat.ChildKind
+		if cp.Seq >= rewind.NextSeq && !mayPrecedeCall && !branchPath(cp.Branch).isConcurrentWith(branchPath(rewind.Branch)) {
+			return false
+		}
+	}
+	return true
 }
 
 // isStoredCall reports whether the named call has a checkpoint or an attempt, or is a wait that the run has reached. A wait counts even if

@@ -57,8 +57,8 @@ func (a *activation) remedyForMissedCall(d dryRun, missed string) string {
 func remedyForRemoval(missed string) string {
 	switch kind := runformat.ParseCall(missed).Kind; {
 	case kind == runformat.SignalKind:
-		return readBothNames + "keep the stored wait, and if it returns ErrTimeout, poll the new name with a negative timeout. " +
-			"If the wait was removed, " + keepWithVersion
+		return readBothNames + "keep the stored wait, and if it returns an error, poll the new name with a negative timeout. " +
+			"Pass the new name to any GuardSignals before that wait. If the wait was removed, " + keepWithVersion
 	case kind == runformat.ChildKind, missed == childWaitCall:
 		return "If the wait for the child was removed, " + keepWithVersion
 	case kind == runformat.LimitKind:

@@ -55,11 +55,7 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if err != nil {
 		return v, decodeBug(subject, err)
 	}
-	stored := cp.Data
-	if cp.Kind == runlog.KindSignal {
-		stored = cp.Read
-	}
-	if a.values == nil || cp.Kind == runlog.KindSignal && stored.Size() == 0 {
+	if a.values == nil || cp.Kind == runlog.KindSignal && cp.Read.Size() == 0 {
 		return v, nil
 	}
 	key := checkedValue{cp, reflect.TypeFor[T]()}
@@ -67,7 +63,11 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if _, isChecked := a.values.wholeValues.Load(key); isOwn || isChecked {
 		return v, nil
 	}
-	if err = lostMemberBug(a, stored, v, subject, ""); err == nil {
+	err = lostMemberBug(a, cp.Data, v, subject, "")
+	if err != nil && cp.Kind == runlog.KindSignal { // cp.Read alone would not do, because it also has the fields that the payload lacked
+		err = lostMemberBug(a, cp.Read, v, subject, "")
+	}
+	if err == nil {
 		a.values.wholeValues.Store(key, true)
 	}
 	return v, err

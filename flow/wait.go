@@ -113,6 +113,9 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 			a.signals.wakeHeldWaits(cp)
 			return cp
 		}
+		if isHeld && isNew {
+			state = a.keepUnreadSignalsTimely(w.name, state)
+		}
 		until := state.Until
 		if isHeld { // the deadline may have passed, and the branch would then spin
 			until = time.Time{}

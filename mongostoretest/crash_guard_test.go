@@ -35,14 +35,14 @@ func TestCrashNeverLetsAGuardedWaitEnd(t *testing.T) {
 		}
 		calls := steps{
 			startStep(registerGuardedJob(s), 0, flow.StartOptions{}),
-			send("paid", `{"Item":1}`), send("payed", `{"Item":"misspelt"}`), send("paid", `{"Item":"book"}`), send("shiped", `7`),
-			func(ctx context.Context) error { return engine.DiscardSignals(ctx, "r", "payed") },
+			send("paid", `{"Item":1}`), send("piad", `{"Item":"misspelt"}`), send("paid", `{"Item":"book"}`), send("shippd", `7`),
+			func(ctx context.Context) error { return engine.DiscardSignals(ctx, "r", "piad") },
 			s.cancel,
 		}
 		outcome := func(ctx context.Context) (any, error) {
 			d, err := engine.Describe(ctx, "r")
 			require.NoError(t, err)
-			require.Contains(t, d.Summary.Outcome, `holds the wait "signal shipped#1", because the signal "shiped" is unread`)
+			require.Contains(t, d.Summary.Outcome, `holds the wait "signal shipped#1", because the signal "shippd" is unread`)
 			require.Equal(t, []string{"r book"}, s.sorted())
 			return d.UnreadSignals, nil
 		}

@@ -38,7 +38,7 @@ func TestPagesOfNestedValuesNeedMemoryInProportionToTheirSize(t *testing.T) {
 			page := monitortest.Get(t, pages, address)
 			runtime.ReadMemStats(&after)
 			assert.Equal(t, http.StatusOK, page.Code)
-			assert.True(t, strings.Contains(page.Body, "the input"), "%s: %s", name, address)
+			assert.Contains(t, page.Body, "the input", "%s: %s", name, address)
 			assert.Less(t, len(page.Body), 200<<10+2*len(value), "%s: %s", name, address)
 			assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(30<<20), "%s: %s", name, address)
 			t.Log(name, address, after.TotalAlloc-before.TotalAlloc, len(page.Body))

@@ -72,9 +72,10 @@ func (m *monitor) formatPayload(p Payload) (text string) {
 // defaultPayloadText indents JSON, returns other text unchanged, and hex-dumps the start of binary data.
 func defaultPayloadText(data []byte) string {
 	const maxDumpBytes = 1 << 10
-	switch lines, isJSON := codec.IndentJSON(data, ""); {
-	case isJSON:
+	if lines, isJSON := codec.IndentJSON(data, ""); isJSON {
 		return lines
+	}
+	switch {
 	case utf8.Valid(data):
 		return string(data)
 	case len(data) > maxDumpBytes:

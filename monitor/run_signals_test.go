@@ -38,11 +38,11 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 		c.GuardSignals()
 		return flow.WaitForSignal[any](c, "shipped", time.Hour)
 	})
-	sendSignals(t, runs, "r", "shiped")
+	sendSignals(t, runs, "r", "shippd")
 	runs.Clock.Advance(time.Hour)
 	runs.Drain(t)
 	pages := monitor.New(runs.Engine.Store(), allActions)
-	text := requireText(t, pages, runURL("r"), "Blocked by an unread signal", `the signal "shiped" is unread`, "backdate")
+	text := requireText(t, pages, runURL("r"), "Blocked by an unread signal", `the signal "shippd" is unread`, "backdate")
 	require.NotContains(t, text, "after a deploy fixes")
 
 	preview := submitPreview(t, pages, runURL("r"), formOfButton(t, monitortest.Get(t, pages, runURL("r")).Body, "Discard…"))
@@ -53,7 +53,7 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	require.NotContains(t, text, "after a deploy fixes")
 	runs.Drain(t)
 
-	text = requireText(t, pages, runURL("r"), "FAILED", flow.ErrTimeout.Error(), "Discarded signals shiped")
+	text = requireText(t, pages, runURL("r"), "FAILED", flow.ErrTimeout.Error(), "Discarded signals shippd")
 	require.NotContains(t, text, "decode")
 }
 

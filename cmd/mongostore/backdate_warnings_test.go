@@ -121,7 +121,7 @@ func TestBackdateWarnsOfAnExpiredAncestor(t *testing.T) {
 			t.Parallel()
 			s := c.start(t)
 			s.runFor(t, c.elapsed)
-			for flag, code := range map[string]int{"": exitDryRun, " -yes": exitOK} {
+			for code, flag := range map[int]string{exitDryRun: "", exitOK: " -yes"} {
 				r := s.requireRun(t, s.backdateLine("o", 0)+flag, code)
 				if c.want == "" {
 					require.NotContains(t, r.err, "the ancestor")

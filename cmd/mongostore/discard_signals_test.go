@@ -35,21 +35,21 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	t.Parallel()
 	s, w := newGuardedShipments(t)
 	s.startWait(t, w, "o", "WaitForSignal")
-	require.NoError(t, s.orders.Signal(t.Context(), "o", "shiped", 7, ""))
+	require.NoError(t, s.orders.Signal(t.Context(), "o", "shippd", 7, ""))
 	s.clock.Advance(shippingTimeout)
 	s.runFor(t, 0)
-	shown := s.requireRun(t, "show -flow o", exitOK, "blocked by an unread signal", "1 unread signal\nshiped  1 signal\n")
+	shown := s.requireRun(t, "show -flow o", exitOK, "blocked by an unread signal", "1 unread signal\nshippd  1 signal\n")
 	require.NotContains(t, shown.out, "until a deploy")
 
-	s.requireRun(t, "discard-signals o shiped", exitDryRun,
-		"would lose 1 unread signal shiped", "times out or is cancelled", "undo its actions")
-	s.requireRun(t, "discard-signals o shiped -yes", exitOK, "discard-signals: 1 of 1 run\n")
+	s.requireRun(t, "discard-signals o shippd", exitDryRun,
+		"would lose 1 unread signal shippd", "times out or is cancelled", "undo its actions")
+	s.requireRun(t, "discard-signals o shippd -yes", exitOK, "discard-signals: 1 of 1 run\n")
 	s.catchUp(t)
 
 	_, err := w.Handle("o").Result(t.Context())
 	require.ErrorContains(t, err, flow.ErrTimeout.Error())
 	s.bank.onlyKeyOf(t, "refund o")
-	shown = s.requireRun(t, "show -flow o", exitOK, "latest discarded signals\nshiped  dropped\n")
+	shown = s.requireRun(t, "show -flow o", exitOK, "latest discarded signals\nshippd  dropped\n")
 	require.NotContains(t, shown.out, "decode")
 }
 

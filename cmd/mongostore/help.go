@@ -167,7 +167,7 @@ var subcommandHelpDetails = map[string]string{
 	"discard-signals": `  A wait that GuardSignals holds for them then times out or is cancelled, so
   the run may undo its actions. For the names of the unread signals, see show.
   With - as RUN, it changes each run on standard input, one ID per line.
-  Example: mongostore discard-signals order-42 shiped -yes
+  Example: mongostore discard-signals order-42 shippd -yes
 `,
 	"setup": `  It sets up the execution store, or the store that -outbox, -flow or -queue
   selects. It is safe to repeat, and waits until the indexes are built.

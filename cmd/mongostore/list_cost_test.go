@@ -87,7 +87,7 @@ func TestListExaminesEachDocumentAFewTimes(t *testing.T) {
 	} {
 		r, examined := s.profile(t, "list -ids "+filters)
 		ids := strings.Fields(r.out)
-		assert.Equal(t, rows, len(ids), filters)
+		assert.Len(t, ids, rows, filters)
 		assert.True(t, strings.Contains(filters, "-finished") || slices.IsSorted(ids), filters)
 		assert.Less(t, examined, 5*all, filters)
 		t.Logf("%s examines %d", filters, examined)

@@ -74,7 +74,7 @@ func (f inputsFleet) startOldMonitor() (readPeriod func(number int) string) {
 	return func(number int) string {
 		response, err := http.Get(fmt.Sprintf("%s?page=execution&id=%s&period=%d", strings.TrimSpace(address), f.id, number))
 		require.NoError(t, err)
-		defer response.Body.Close()
+		defer func() { require.NoError(t, response.Body.Close()) }()
 		page, err := io.ReadAll(response.Body)
 		require.NoError(t, err)
 		require.Equal(t, http.StatusOK, response.StatusCode, "%s", page)

@@ -20,9 +20,11 @@ import (
 // are for the root, so no other run is being read then.
 func TestEraseHoldsNoPayloads(t *testing.T) {
 	mongotest.SkipIfShort(t, "moves large documents")
-	const children, inputBytes = 100, 200_000
+	const children = 100
+	const inputBytes = 200_000
 	f := newFixture(t, mongotest.AnyServer(t))
-	e, input := f.engine(flow.Options{}), strings.Repeat("x", inputBytes)
+	e := f.engine(flow.Options{})
+	input := strings.Repeat("x", inputBytes)
 	child := flow.Register(e, "child", func(*flow.Context, string) (int, error) { return 0, nil })
 	start(f, registerProcedure(e, "parent", func(c *flow.Context) error {
 		return flow.ForEach(c, make([]int, children), children, func(c *flow.Context, i, _ int) error {

@@ -145,3 +145,44 @@ func TestLoggerKeepsAttributesGroupsAndLevels(t *testing.T) {
 		require.NotContains(t, s.log.String(), "hidden")
 	})
 }
+
+func TestLoggerWritesTheFirstLineOfEachItemOnce(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(logLine("start"), func(c *flow.Context) error {
+			_, err := flow.Map(c, "m", []int{0, 1, 2}, 1, func(c *flow.Context, i, _ int) (int, error) {
+				return 0, inOrder(logLine(fmt.Sprint(i)), sleepFor(fmt.Sprint(i), time.Hour), logLine("slept"))(c)
+			})
+			return err
+		}, logLine("joined"), awaitParcel)
+		require.Equal(t, []string{"start", "0"}, s.loggedLines())
+		for range 3 {
+			s.advance(time.Hour)
+			s.wake()
+		}
+		require.Equal(t, []string{"start", "0", "slept", "1", "slept", "2", "slept", "joined"}, s.loggedLines())
+	})
+}
+
+func TestAddingVersionOrNowRepeatsNoLine(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(logLine("start"), s.step("a"), logLine("a"), awaitParcel)
+
+		version := func(c *flow.Context) error { flow.Version(c, 1); return nil }
+		now := func(c *flow.Context) error { flow.Now(c, "added"); return nil }
+		s.deploy(version, logLine("start"), s.step("a"), now, logLine("a"), awaitParcel, logLine("end"))
+		s.signal("shipped")
+
+		require.Equal(t, []string{"start", "a", "end"}, s.loggedLines())
+	})
+}
+
+func TestLoggerWritesALineThatAPanicHasPrevented(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(logLine("start"), s.step("a"), func(*flow.Context) error { panic("bug") }, logLine("a"), s.step("b"))
+
+		s.deploy(logLine("start"), s.step("a"), logLine("a"), s.step("b"))
+		s.advance(time.Minute)
+
+		require.Equal(t, []string{"start", "a"}, s.loggedLines())
+	})
+}

@@ -61,7 +61,8 @@ func TestContinueAsNewKeepsThePeriodsInput(t *testing.T) {
 
 func TestRerunKeepsThePeriodsInput(t *testing.T) {
 	withAndWithoutCheckpoints(t, func(t *testing.T, f *fixture, calls ...call) {
-		worker, caller := f.engine(flow.Options{KeepPeriods: 10}), f.engine(flow.Options{})
+		worker := f.engine(flow.Options{KeepPeriods: 10})
+		caller := f.engine(flow.Options{})
 		registerCountdown(worker, calls...)
 		w := registerCountdown(caller)
 		rerunWith := func(ctx context.Context, in string) error { _, err := w.Start(ctx, "r", in, rerun); return err }
@@ -261,7 +262,8 @@ func TestPeriodsInputIsEncodedByTheCodec(t *testing.T) {
 func TestLargestInputIsKeptBesideTheLargestCheckpoint(t *testing.T) {
 	mongotest.SkipIfShort(t, "moves large documents")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e, input := f.engine(flow.Options{KeepPeriods: 1}), strings.Repeat("i", 4<<20-2)
+		e := f.engine(flow.Options{KeepPeriods: 1})
+		input := strings.Repeat("i", 4<<20-2)
 		start(f, flow.Register(e, "w", func(c *flow.Context, in string) (int, error) {
 			if in == "" {
 				return 0, nil
@@ -272,7 +274,7 @@ func TestLargestInputIsKeptBesideTheLargestCheckpoint(t *testing.T) {
 
 		f.drain(e)
 
-		require.True(t, input == inputOfPeriod[string](f, e, 1))
+		require.Zero(t, strings.Compare(input, inputOfPeriod[string](f, e, 1))) // Equal would print megabytes
 		require.Equal(t, []string{"step large"}, namesOfCheckpoints(f.describePeriod(e, 1)))
 	})
 }
@@ -347,5 +349,14 @@ func TestKeptInputsAddNoBytesToAWake(t *testing.T) {
 
 		t.Logf("a wake moves %d bytes with small kept inputs, and %d with large ones", small, large)
 		require.Less(t, large, small+inputBytes/20, "the margin allows for the polls of Drain")
+	})
+}
+
+func TestPrintedDescriptionOmitsTheInput(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		start(f, flow.Register[string, int](e, "w", nil), "r", "secret")
+		require.NotContains(t, fmt.Sprintf("%+v", f.describe(e, "r")), "secret")
 	})
 }

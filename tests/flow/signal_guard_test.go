@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
 )
 
 func guardSignals(except ...string) call {
@@ -58,13 +59,13 @@ func heldBy(wait, signal string) string {
 func TestGuardBlocksInsteadOfRefundingAShippedOrder(t *testing.T) {
 	strictTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(guardSignals(), s.charge("book"), awaitParcel)
-		s.sendJSON("shiped", `"secret"`)
+		s.sendJSON("shippd", `"secret"`)
 
 		s.advance(parcelTimeout - time.Second)
 		s.requireNoAlert("WAITING", "charge book")
 
 		s.advance(time.Second)
-		s.requireBlocked(heldBy("signal shipped#1", "shiped"), "charge book")
+		s.requireBlocked(heldBy("signal shipped#1", "shippd"), "charge book")
 		require.Contains(t, s.log.String(), "a bug blocks the run")
 		require.NotContains(t, s.log.String(), "secret")
 		stats, err := s.e.Stats(s.ctx())
@@ -73,9 +74,9 @@ func TestGuardBlocksInsteadOfRefundingAShippedOrder(t *testing.T) {
 
 		require.NoError(t, s.operator.Resume(s.ctx(), "r"))
 		s.advance(time.Hour)
-		s.requireBlocked(heldBy("signal shipped#1", "shiped"), "charge book")
+		s.requireBlocked(heldBy("signal shipped#1", "shippd"), "charge book")
 
-		s.discard("shiped")
+		s.discard("shippd")
 		s.requireOutcome("FAILED", "charge book", "refund book")
 	})
 }
@@ -125,12 +126,12 @@ func TestGuardHoldsAnAnswerAndAPoll(t *testing.T) {
 		"poll":   func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "shipped", -1); return err },
 	}, func(t *testing.T, s *rewindSaga, wait call) {
 		s.begin(guardSignals(), sleepFor("first", time.Hour), wait)
-		s.sendJSON("shiped", "7")
+		s.sendJSON("shippd", "7")
 		s.advance(time.Hour)
 		s.requireCheckpoints("sleep first")
 		s.advance(time.Hour)
 		s.advance(time.Hour)
-		s.requireBlocked(heldBy("signal shipped#1", "shiped"))
+		s.requireBlocked(heldBy("signal shipped#1", "shippd"))
 	})
 }
 
@@ -149,7 +150,7 @@ func TestGuardBlocksAfterEachMistake(t *testing.T) {
 		"renamed field": {
 			func(s *rewindSaga) call { return awaitAs[renamedBill](s, "paid") }, "paid", `{"Cents":42}`, []string{"charge book", "{0}"},
 		},
-		"misspelt name": {awaitCents, "payed", `{"Cents":42}`, refunded},
+		"misspelt name": {awaitCents, "piad", `{"Cents":42}`, refunded},
 		"wait kept under HasCall": {func(s *rewindSaga) call {
 			return func(c *flow.Context) error {
 				if c.HasCall("signal paid#1") {
@@ -172,7 +173,7 @@ func TestGuardBlocksAfterEachMistake(t *testing.T) {
 			s.requireBlocked(heldBy("signal paid#1", tc.name), "charge book")
 		})
 	})
-	for name, first := range map[string]call{"unguarded": inOrder(), "listed": guardSignals("paid", "payed", "settled")} {
+	for name, first := range map[string]call{"unguarded": inOrder(), "listed": guardSignals("paid", "piad", "settled")} {
 		t.Run(name, func(t *testing.T) {
 			strictCases(t, mistakes, func(t *testing.T, s *rewindSaga, tc mistake) {
 				play(s, tc, first)
@@ -260,11 +261,11 @@ func TestGuardIgnoresSignalsThatAreNotTimely(t *testing.T) {
 	strictCases(t, map[string]func(*rewindSaga){
 		"late": func(s *rewindSaga) {
 			s.clock.Advance(parcelTimeout)
-			s.sendJSON("shiped", "7")
+			s.sendJSON("shippd", "7")
 		},
 		"after Cancel": func(s *rewindSaga) {
 			require.NoError(s.t, s.e.Cancel(s.ctx(), "r"))
-			s.sendJSON("shiped", "7")
+			s.sendJSON("shippd", "7")
 		},
 		"unanswered request": func(s *rewindSaga) {
 			s.storeRequest("price", 7)
@@ -498,5 +499,51 @@ func TestOnlyAGuardedSignalIsBackdatedAheadOfACancellation(t *testing.T) {
 		s.proceed()
 
 		s.requireOutcome(tc.status, tc.effects...)
+	})
+}
+
+func TestHeldPollKeepsCountingASignalFromAClockThatIsAhead(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.deploy(guardSignals(), s.charge("book"), func(c *flow.Context) error {
+			_, err := flow.WaitForSignal[int](c, "shipped", -1)
+			return err
+		})
+		start(s.fixture, s.w, "r", 0)
+		ahead := mongostoretest.NewClock(s.clock.Now().Add(50 * time.Millisecond))
+		sender := s.engineOn(s.client, mongostore.Config{Clock: ahead}, flow.Options{})
+		require.NoError(t, sender.Signal(s.ctx(), "r", "shipped", "seven", ""))
+
+		s.drain(s.e)
+		s.advance(time.Minute)
+
+		s.requireBlocked(heldBy("signal shipped#1", "shipped"), "charge book")
+	})
+}
+
+func TestRejectedSignalCountsAgainAfterARewindDropsItsCorrection(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), s.charge("book"), awaitParcel, sleepFor("a", billingMonth))
+		s.sendJSON("shipped", `"seven"`)
+		s.signal("shipped")
+
+		s.rewind("signal shipped#1")
+		s.proceed()
+		s.advance(parcelTimeout)
+
+		s.requireBlocked(heldBy("signal shipped#1", "shipped"), "charge book")
+	})
+}
+
+func TestExceptionKeepsATimeoutFromBeingHeldAfterARewind(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(guardSignals(), s.step("a"), orIgnoreTimeout(awaitAs[int](s, "stop")), awaitParcel, sleepFor("a", billingMonth))
+		s.advance(parcelTimeout)
+		s.signal("shipped")
+
+		s.rewind("step a", "signal stop#1")
+		s.proceed()
+		s.advance(billingMonth)
+
+		s.requireNoAlert("DONE", "a", "a")
 	})
 }

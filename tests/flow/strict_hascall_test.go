@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/flow"
 )
@@ -124,21 +123,34 @@ func TestHasCallForgetsARewindWithTheNextRewindOrPeriod(t *testing.T) {
 	})
 }
 
-// An earlier release has taken the other path after its rewind, so HasCall must not lead the run back.
-func TestHasCallIgnoresTheRewindOfAnEarlierRelease(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestHasCallDoesNotLeadBackToARewoundCallThatTheRunHasPassed(t *testing.T) {
+	strictCases(t, map[string]bool{"strict": true, "not strict": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
+		s.opts.Strict = isStrict
 		s.begin(s.step("old"), awaitParcel)
 		s.rewind("step old")
 		s.deploy(s.step("new"), awaitParcel)
 		s.proceed()
-		_, err := s.client.Database(s.db).Collection("flow_executions").UpdateByID(s.ctx(), "r", bson.A{bson.M{"$set": bson.M{
-			"data": bson.M{"$replaceOne": bson.M{"input": "$data", "find": `,"has_call":true`, "replacement": ""}},
-		}}})
-		require.NoError(t, err)
 
 		s.deploy(ifHasCall("step old", s.step("old"), s.step("new")), awaitParcel)
 		s.signal("shipped")
 
 		s.requireOutcome("DONE", "old", "new")
+	})
+}
+
+func TestHasCallIsTrueForARewoundCallAfterAnotherBranchHasGoneOn(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(inParallel(s.step("check"), inOrder(awaitParcel, s.step("other"))), awaitParcel)
+		s.signal("shipped")
+		s.rewind("step check")
+		s.opts.Strict = false // so that the first branch may wait for the second
+		otherHasReturned := make(chan struct{})
+		afterOther := func(*flow.Context) error { <-otherHasReturned; return nil }
+		markReturn := func(*flow.Context) error { close(otherHasReturned); return nil }
+
+		s.deploy(inParallel(inOrder(afterOther, ifHasCall("step check", s.step("check"))), inOrder(awaitParcel, s.step("other"), markReturn)))
+		s.proceed()
+
+		s.requireOutcome("DONE", "check", "other", "other", "check")
 	})
 }

@@ -183,7 +183,7 @@ func TestErrorOfARenamedSignalAdvisesReadingBothNames(t *testing.T) {
 		s.signal("sent")
 		s.advance(parcelTimeout)
 
-		remedy := s.requireRemedy(readBothNames, "if it returns ErrTimeout, poll the new name with a negative timeout", "#renaming-a-signal")
+		remedy := s.requireRemedy(readBothNames, "if it returns an error, poll the new name with a negative timeout", "#renaming-a-signal")
 		require.NotContains(t, remedy, `HasCall("signal shipped`)
 
 		s.deploy(s.charge("a"), func(c *flow.Context) error {

@@ -123,3 +123,20 @@ func TestSignalChecksWorkWithACodec(t *testing.T) {
 		s.requireBlocked("the checkpoint signal paid#1 " + lostCents)
 	})
 }
+
+func TestRemovingAFieldThatThePayloadLackedBlocksNoRun(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		type billWithAddress struct {
+			Cents   int
+			Address struct{ City string }
+		}
+		s.begin(payOut[billWithAddress](s))
+		s.sendJSON("paid", `{"Cents":4200}`)
+		s.drain(s.e)
+
+		s.deploy(payOut[centsBill](s))
+		s.signal("shipped")
+
+		s.requireNoAlert("DONE", "{4200}")
+	})
+}

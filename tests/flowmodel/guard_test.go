@@ -23,7 +23,10 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-const guardedRunsPerScenario, guardRounds = 25, 12
+const (
+	guardedRunsPerScenario = 25
+	guardRounds            = 12
+)
 
 // TestStrictGuardModel sends early, late, repeated, misspelt and malformed signals to guarded runs, cancels runs, and discards signals.
 // After each round, every run must have the outcomes that guardOracle predicts, and be blocked exactly if the oracle is. The runs report

@@ -139,8 +139,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: strict: a signal may lose a member that the run has read", File: "flow/strict_values.go",
-		Old: "stored = cp.Read",
-		New: "stored = payload{}",
+		Old: "lostMemberBug(a, cp.Read, v",
+		New: "lostMemberBug(a, payload{}, v",
 	},
 	{
 		Rule: "flow: strict: a guarded wait times out past an unread signal", File: "flow/wait.go",

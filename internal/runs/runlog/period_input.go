@@ -14,8 +14,8 @@ import (
 )
 
 // The input of a kept period is a field of one of the period's checkpoints. Release 6 ignores the field, and keeps or deletes it together
-// with the period. No separate document can do both, because that release reads every checkpoint that it would delete, and its scan deletes
-// the chunks of any generation that began no stream.
+// with the period. That release cannot both ignore and delete a separate document: it reads every checkpoint that it would delete, and its
+// scan deletes the chunks of any generation that began no stream.
 //
 // If no checkpoint can take the field, it goes into a document whose name is MaxKey. Release 6 neither reads nor deletes that one.
 const periodInputField = "period_input"
