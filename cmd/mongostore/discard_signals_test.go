@@ -82,18 +82,18 @@ func TestDiscardSignalsRefusesANameWithoutUnreadSignals(t *testing.T) {
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "r", "fail")
 	s.requireRefusal(t, "discard-signals r typo", exitProblemFound, "run r has no unread signal typo", "it has none with another name either")
-	for _, name := range []string{"aproval", "two words"} {
+	for _, name := range []string{"approvl", "two words"} {
 		require.NoError(t, s.engine.Signal(t.Context(), "r", name, nil, ""))
 	}
 	s.leaveRequestUnanswered(t, "r", "quote")
 	before := s.databaseAsText(t)
-	s.requireRefusal(t, "discard-signals r typo", exitProblemFound, "its unread signals are aproval, 'two words'\n")
+	s.requireRefusal(t, "discard-signals r typo", exitProblemFound, "its unread signals are approvl, 'two words'\n")
 	s.requireRefusal(t, "discard-signals r quote", exitProblemFound, "has no unread signal quote", "a request cannot be discarded")
 	s.requireRefusal(t, "discard-signals fail typo", exitProblemFound, "has finished as FAILED")
 	s.requireRefusal(t, "discard-signals absent typo", exitNotFound, "not found")
 	s.requireRefusal(t, "discard-signals r", exitUsage, "RUN NAME")
 	s.requireRefusal(t, "discard-signals r \xff", exitUsage, "NAME must be 1 to 1024 bytes")
-	s.requireRefusal(t, "discard-signals r aproval -outbox", exitUsage, "cannot be used with -outbox")
+	s.requireRefusal(t, "discard-signals r approvl -outbox", exitUsage, "cannot be used with -outbox")
 	require.Equal(t, before, s.databaseAsText(t))
 }
 
