@@ -12,7 +12,8 @@ import (
 // has handled all times, and Next always stands for the first matching wall time after that one. Each wall time thus gets one run,
 // whichever data each engine has. A schedule that follows real time needs only the instants.
 
-// maxOffset exceeds every zone's distance from UTC, and the distance between any two zones.
+// maxOffset bounds two searches. For instantOf, it must exceed every zone's distance from UTC. For deriveAfterLocal, it must exceed the
+// distance between any two zones, which is the most by which an update can change an offset.
 const maxOffset = 27 * time.Hour
 
 // applyZoneData postpones state.Next if this engine's data put its wall time later. It never makes Next earlier, because that instant may
@@ -68,7 +69,8 @@ func (s schedule) planAfterEdit(state *runformat.CronState, old runformat.CronSt
 	offset := s.zoneAt(state.After).offset
 	state.AfterLocal = s.reachedWallTime(state.After)
 	if previous, err := Spec(old.CronSpec).parse(); err == nil && old.Zone == state.Zone && !old.AfterLocal.IsZero() {
-		if wall := previous.nextWallTime(old.AfterLocal); !s.instantOf(wall).After(state.After) { // old.Next has kept its old instant
+		wall := previous.nextWallTime(old.AfterLocal)
+		if !s.instantOf(wall).After(state.After) { // old.Next has kept its old instant, although the new data put it earlier
 			offset = wall.Sub(old.Next)
 			state.AfterLocal = state.After.Add(offset)
 		}

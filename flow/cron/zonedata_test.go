@@ -94,7 +94,10 @@ func (z *updatedZone) requireRuns(want ...string) {
 }
 
 // Midnight is at 18:00 UTC in the east, and at 19:00 UTC in the west.
-const east, west = 6 * time.Hour, 5 * time.Hour
+const (
+	east = 6 * time.Hour
+	west = 5 * time.Hour
+)
 
 type zoneUpdate struct {
 	cron      string
