@@ -15,6 +15,7 @@ type callTable struct {
 	byName              map[string]callState
 	seenRetryRequests   map[string]int64     // run.RetryRequests as each step last saw it; Resume raises that count to end backoffs
 	nextGenerationCalls map[string]callState // the initial run.Calls after ContinueAsNew; empty except in a schedule's own run
+	schedulePosition    schedulePosition     // the position whose time zone the final commit stores; zero except in a schedule's own run
 	cancelReceiver      string               // the first call of this replay that returned ErrCancelled
 	lastSeq             int                  // the highest sequence number that a checkpoint has or will have
 	hasNewCheckpoint    bool                 // this activation has completed at least one call

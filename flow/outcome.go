@@ -170,6 +170,7 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 		a.applyUnreachedPaymentsLocked(r)
 	}
 	a.stream.ApplyTo(&r.Stream)
+	r.setZone(a.calls.schedulePosition)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
 	wasInterrupted := r.Wakeups != a.initial.Wakeups || bug == nil && slices.ContainsFunc(r.Tickets, isAdmittedStepTicket)
 	heldWait, isHoldOutdated := a.signals.blockingBugLocked(r)

@@ -107,18 +107,20 @@ func (e *Engine) markSchedulesActive() {
 // input is the last scheduled time.
 func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	a, last := c.activation, decodeOrBlockRun[time.Time](c, "the input", input)
-	first := s.next(last).UTC()
+	computed := s.next(last)
+	own := schedulePosition{last: last, next: computed.UTC(), loc: computed.Location()}
+	first := own.next
 	if !first.After(last) {
 		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
 	}
 	planned := plannedTime(last, a.initial.Calls, a.history.All())
-	s.logIfPlanDiffers(a, schedulePosition{last: last, next: first}, planned)
+	s.logIfPlanDiffers(a, own, planned)
 	// Reuse the stored next time. Otherwise a random s.next would give a new time, and add a sleep, at each poll of the previous run.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
 	first, kind := s.reconcileWithPlannedTime(last, first, planned)
-	moved, hasMoved := s.followZoneData(last, a.initial.Calls)
+	moved, hasMoved := s.followZoneData(a.initial.Zone, own, planned)
 	switch chosen := a.initial.ChosenTime; {
 	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
 	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive():
@@ -128,6 +130,9 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	// Skip first without calling SleepUntil. After a crash, a stored sleep would make first look like a missed time, which gets a run.
 	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
+	}
+	if first.Equal(own.next) { // otherwise another function may have computed first, in another zone
+		setZoneAtCommit(a, own)
 	}
 	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dryRuns.isActive() {
 		return payload{}, err
@@ -155,6 +160,7 @@ func (s *schedule) logIfPlanDiffers(a *activation, own schedulePosition, planned
 // continueSchedule continues as new from p.last. It also stores p.next, so that a later engine can detect a changed next function.
 func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	a.locked(func() { a.calls.setNextGenerationLocked(p.pendingSleepCalls(a.now())) })
+	setZoneAtCommit(a, p)
 	return encodeLastScheduledTime(p.last), &continueAsNewError{}
 }
 
@@ -228,7 +234,7 @@ func (e *Engine) startSchedules(ctx context.Context) error {
 		s := e.schedules[e.startedScheduleCount]
 		p := s.positionAt(e.now().Truncate(time.Second))
 		r := e.newRun(s.id, s.id, encodeLastScheduledTime(p.last))
-		r.Calls = p.pendingSleepCalls(e.now())
+		r.setPosition(p, e.now())
 		existing, err := e.create(ctx, r)
 		if existing != nil && err == nil {
 			p, _ = s.positionFromRun(existing)

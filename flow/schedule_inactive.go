@@ -73,7 +73,7 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
-	if moved, ok := s.followZoneData(p.last, r.Calls); ok {
+	if moved, ok := s.followZoneData(r.Zone, p, planned); ok {
 		p = moved
 		kind = timeOnSchedule
 	}
@@ -87,7 +87,8 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		p = s.skipTimesBeforeChange(first)
 	}
 	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
-	if r.Input, r.Calls = encodeLastScheduledTime(p.last), p.pendingSleepCalls(s.engine.now()); runformat.IsFinished(r.Status) {
+	r.setPosition(p, s.engine.now())
+	if runformat.IsFinished(r.Status) {
 		r.Calls = r.callsKeptWhenFinished()
 	}
 	return nil
@@ -123,6 +124,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		fresh := e.newRun(id, id, r.Input)
 		fresh.Calls = schedulePosition{next: planned}.pendingSleepCalls(since)
 		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
+		fresh.Zone = r.Zone
 		return e.replaceRun(ctx, r, ch, fresh)
 	})
 	return ignoreErrUnchanged(err)

@@ -143,7 +143,7 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
-	if moved, ok := s.followZoneData(own.last, r.Calls); ok {
+	if moved, ok := s.followZoneData(r.Zone, own, planned); ok {
 		return moved.next, timeOnSchedule, true
 	}
 	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
@@ -164,7 +164,7 @@ func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first 
 		if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
 			return errUnchanged
 		}
-		r.Input, r.Calls = encodeLastScheduledTime(reached.last), reached.pendingSleepCalls(s.engine.now())
+		r.setPosition(reached, s.engine.now())
 		return nil
 	})
 	if ignoreErrUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {

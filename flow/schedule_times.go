@@ -27,8 +27,14 @@ func (p schedulePosition) pendingSleepCalls(now time.Time) map[string]callState 
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
-	name := runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano))
-	return map[string]callState{name: {Since: now, Until: until, Pending: true, Zone: p.zone()}}
+	return map[string]callState{runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano)): {Since: now, Until: until, Pending: true}}
+}
+
+// setPosition stores p in a schedule's own run. An activation uses continueSchedule instead.
+func (r *run) setPosition(p schedulePosition, now time.Time) {
+	r.Input = encodeLastScheduledTime(p.last)
+	r.Calls = p.pendingSleepCalls(now)
+	r.setZone(p)
 }
 
 // encodeLastScheduledTime encodes last as JSON. It does not use Config.Codec, which need not support times.

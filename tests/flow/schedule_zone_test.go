@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -23,10 +24,16 @@ type zoneUpdate struct {
 }
 
 func (u zoneUpdate) deploy(f *fixture, offset int, opts flow.ScheduleOptions) *flow.Engine {
+	return u.deployWorkflow(f, offset, opts, func(*flow.Context, time.Time) (int, error) { return 0, nil })
+}
+
+func (u zoneUpdate) deployWorkflow(
+	f *fixture, offset int, opts flow.ScheduleOptions, report func(*flow.Context, time.Time) (int, error),
+) *flow.Engine {
 	next, err := cron.Parse(u.cron, time.FixedZone("Asia/Almaty", offset*3600))
 	require.NoError(f.t, err)
 	e := f.engine(flow.Options{})
-	flow.Register(e, "report", func(*flow.Context, time.Time) (int, error) { return 0, nil }).ScheduleWith("report", next, scheduledTime, opts)
+	flow.Register(e, "report", report).ScheduleWith("report", next, scheduledTime, opts)
 	f.drain(e)
 	return e
 }
@@ -47,12 +54,17 @@ func (u zoneUpdate) check(t *testing.T, f *fixture, opts flow.ScheduleOptions, i
 	_, err := e.Store().Resume(f.ctx(), "schedule report")
 	require.NoError(t, err)
 	f.clock.RunFor(t, total-before, e)
+	requireReportTimes(t, f, e, u.runs)
+}
+
+func requireReportTimes(t *testing.T, f *fixture, e *flow.Engine, want string) {
+	t.Helper()
 	var runs []string
 	for run, err := range e.Store().All(f.ctx(), mongostore.ListOptions{DefinitionID: "report"}) {
 		require.NoError(t, err)
 		runs = append(runs, strings.TrimSuffix(strings.TrimPrefix(run.ID, "report@2024-01-0"), ":00:00Z"))
 	}
-	require.Equal(t, u.runs, strings.Join(runs, " "))
+	require.Equal(t, want, strings.Join(runs, " "))
 }
 
 func TestUpdateOfZoneDataRepeatsAndSkipsNoRunOfAFixedSchedule(t *testing.T) {
@@ -72,6 +84,118 @@ func TestUpdateOfZoneDataRepeatsAndSkipsNoRunOfAFixedSchedule(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestUpdateOfZoneDataRepeatsNoRunWhileAScheduleWaitsForThePreviousRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		daily := zoneUpdate{cron: "@daily"}
+		opts := flow.ScheduleOptions{SkipOverlap: true, CatchUp: 48 * time.Hour}
+		slowOnFirstDay := func(c *flow.Context, at time.Time) (int, error) {
+			if at.Day() > 1 {
+				return 0, nil
+			}
+			return 0, flow.Sleep(c, "work", 24*time.Hour+5*time.Minute)
+		}
+		f.clock.RunFor(t, 42*time.Hour+time.Minute, daily.deployWorkflow(f, 6, opts, slowOnFirstDay))
+
+		e := daily.deployWorkflow(f, 5, opts, slowOnFirstDay)
+		f.clock.RunFor(t, 5*time.Hour, e)
+
+		requireReportTimes(t, f, e, "1T18 2T19")
+	})
+}
+
+func TestUpdateOfZoneDataRepeatsNoRunOfAStoppedSchedule(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, variant := range []string{"restarted before", "restarted after"} {
+		t.Run(variant, func(t *testing.T) {
+			withEachStop(t, func(t *testing.T, f *fixture, stop func(*flow.Engine)) {
+				daily := zoneUpdate{cron: "@daily"}
+				e := daily.deploy(f, 6, flow.ScheduleOptions{})
+				f.clock.RunFor(t, 18*time.Hour+10*time.Minute, e)
+				stop(e)
+				if variant == "restarted before" { // without an activation, which would store the zone again
+					require.NoError(t, e.RestartSchedule(f.ctx(), "report"))
+				}
+
+				e = daily.deploy(f, 5, flow.ScheduleOptions{})
+				require.NoError(t, e.RestartSchedule(f.ctx(), "report"))
+				f.clock.RunFor(t, 29*time.Hour, e)
+
+				requireReportTimes(t, f, e, "1T18 2T19")
+			})
+		})
+	}
+}
+
+func TestUpdateOfZoneDataSkipsNoRunAfterAChangeOfTheFunction(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		f.clock.RunFor(t, time.Hour, zoneUpdate{cron: "0 3 * * *"}.deploy(f, 5, flow.ScheduleOptions{}))
+		daily := zoneUpdate{cron: "@daily"}
+		f.clock.RunFor(t, 17*time.Hour+30*time.Minute, daily.deploy(f, 5, flow.ScheduleOptions{}))
+
+		e := daily.deploy(f, 6, flow.ScheduleOptions{})
+		f.clock.RunFor(t, 29*time.Hour, e)
+
+		requireReportTimes(t, f, e, "1T18 2T18")
+	})
+}
+
+func TestUpdateOfZoneDataSkipsNoRunOfAScheduleThatWasStoredWithoutAZone(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		// A function that returns times in UTC stores the same sleep as an earlier release.
+		flow.Register[time.Time, int](e, "report", nil).Schedule("report", func(last time.Time) time.Time {
+			return last.Truncate(24 * time.Hour).Add(19 * time.Hour)
+		}, scheduledTime)
+		f.drain(e)
+		daily := zoneUpdate{cron: "@daily"}
+		f.clock.RunFor(t, 18*time.Hour+30*time.Minute, daily.deploy(f, 5, flow.ScheduleOptions{}))
+
+		e = daily.deploy(f, 6, flow.ScheduleOptions{})
+		f.clock.RunFor(t, 29*time.Hour, e)
+
+		requireReportTimes(t, f, e, "1T18 2T18")
+	})
+}
+
+func TestUpdateOfZoneDataSkipsNoRunOfAScheduleThatBeganAfterTheNewInstant(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, variant := range []string{"plain", "SkipOverlap", "paused"} {
+		t.Run(variant, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				f.clock.Advance(18*time.Hour + 10*time.Minute)
+				u := zoneUpdate{cron: "@daily", from: 5, to: 6, at: 0.25, runs: "1T18 2T18 3T18"}
+				u.check(t, f, flow.ScheduleOptions{SkipOverlap: variant == "SkipOverlap"}, variant == "paused")
+			})
+		})
+	}
+}
+
+// An earlier release with newer data has moved the position, and left the zone. Its offsets must not make a deploy look like an update.
+func TestScheduleIgnoresTheZoneDataOfAnEarlierPosition(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		zoneUpdate{cron: "@daily"}.deploy(f, 5, flow.ScheduleOptions{})
+		const current = `"last":"2024-01-01T00:00:00Z","next":"2024-01-01T19:00:00Z","last_offset":18000,"next_offset":18000`
+		const stale = `"last":"2023-12-30T18:00:00Z","next":"2023-12-31T18:00:00Z","last_offset":21600,"next_offset":21600`
+		data := bson.M{"$replaceOne": bson.M{"input": "$data", "find": current, "replacement": stale}}
+		runs := f.client.Database(f.db).Collection("flow_executions")
+		result, err := runs.UpdateByID(f.ctx(), "schedule report", bson.A{bson.M{"$set": bson.M{"data": data}}})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, result.ModifiedCount)
+		f.clock.Advance(19*time.Hour + 30*time.Minute)
+
+		e := zoneUpdate{cron: "0 1 * * *"}.deploy(f, 5, flow.ScheduleOptions{})
+		f.clock.RunFor(t, time.Hour, e)
+
+		requireReportTimes(t, f, e, "1T19 1T20")
+	})
 }
 
 // Each bit of turns chooses the engine that works for the next period.

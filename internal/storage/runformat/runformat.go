@@ -70,6 +70,7 @@ type State struct {
 	CleanVersion   int64             `json:"clean_version,omitempty"` // the latest version at which the run was marked clean
 	BusyPeriods    []Period          `json:"busy_periods,omitempty"`  // when engines were too busy to start a schedule's runs
 	ChosenTime     time.Time         `json:"chosen_time,omitzero"`    // the scheduled time of a schedule's newest run
+	Zone           PlanZone          `json:"zone,omitzero"`           // of a fixed schedule's last and next time
 	Ticket         Ticket            `json:"ticket,omitzero"`         // from StartOptions
 	Tickets        []IssuedTicket    `json:"tickets,omitzero"`        // not nil once the run has had a ticket
 	// Up to the delivery in TicketsRespected, no step has begun while its ticket was waiting; see recordNoWaitingStepBegan.
@@ -200,7 +201,6 @@ type CallState struct {
 	// keep CallState from being compared with ==.
 	Sources string   `json:"sources,omitempty"`
 	Role    StepRole `json:"role,omitempty"`
-	Zone    PlanZone `json:"zone,omitzero"` // set only for the sleep of a fixed schedule
 	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
 	// step is resolved again, because another attempt could repeat the action's effect.
 	MustResolve bool `json:"must_resolve,omitempty"`

@@ -9,12 +9,15 @@ import (
 // SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
 const SchedulePrefix = "schedule "
 
-// PlanZone is the time zone in which a fixed schedule has computed its next time. The offsets are those at its last and its next time, in
-// seconds east of UTC.
+// PlanZone is the time zone in which a fixed schedule has computed its next time. It applies only while Last and Next are the
+// schedule's last and next time, because an earlier release changes those times and leaves this value unchanged. A generation would not
+// identify them, because they can change within one. The offsets are those at Last and Next, in seconds east of UTC.
 type PlanZone struct {
-	Name       string `json:"name"`
-	LastOffset int    `json:"last_offset"`
-	NextOffset int    `json:"next_offset"`
+	Name       string    `json:"name"`
+	Last       time.Time `json:"last"`
+	Next       time.Time `json:"next"`
+	LastOffset int       `json:"last_offset"`
+	NextOffset int       `json:"next_offset"`
 }
 
 // IsSchedule reports whether a run with this ID and workflow is a schedule's own run, as opposed to a run that a schedule starts.
