@@ -135,10 +135,7 @@ var sparseUpdates = []zoneUpdate{
 
 func TestUpdateOfZoneDataRepeatsAndSkipsNoRun(t *testing.T) {
 	t.Parallel()
-	for i, u := range sparseUpdates {
-		if i > 0 && testing.Short() {
-			break
-		}
+	for _, u := range sparseUpdates[:mongotest.Scale(t, len(sparseUpdates), 1)] {
 		u.run(t, "", func(*updatedZone) {})
 		u.run(t, " of an earlier release", (*updatedZone).removeWallTime)
 	}
