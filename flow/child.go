@@ -50,6 +50,7 @@ func startOrReplayChild[In, Out any](
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	c.flushPipeline()
+	lines := c.log.takeUndecided() // no state shows that the run has reached this call, so startChild writes them once it can no longer yield
 	started := c.replayCall(runformat.ChildStartKind.Call(id))
 	if started != nil && c.deliverCheckpointError(started, id) != nil {
 		return ch, nil, c.deliverCheckpointError(started, id)
@@ -77,6 +78,7 @@ func startOrReplayChild[In, Out any](
 			c.blockIfInvalid(caller, a.children.validateOptions(w.engine, *o))
 			r.applyOptions(*o)
 		}
+		c.log.addUndecided(lines...)
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
 	ch.startedAt, ch.isAttached = started.At, started.Data.JSON == attachedChildMarker
@@ -94,10 +96,12 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
+			c.log.writeUndecided()
 			return c.cancelStep(cp.Name, state)
 		}
 		mayBegin = c.mayBeginStepOrChild(changed)
 	}
+	c.log.writeUndecided()
 	since, seq := a.now(), a.calls.reserveSeqs(2)
 	child.ParentID, child.Carried, child.AncestorLimits = a.initial.ID, a.initial.Carried, a.initial.heldLimits(a.name)
 	child.Parent = runformat.ParentLink{

@@ -11,7 +11,7 @@ import (
 
 // Logger returns Config.Logger with the run's ID as the attribute "run". The logger writes each line once, although the function is
 // replayed: it is silent in dry runs, and while the branch repeats code that has already run. It stores nothing, so a deploy may add or
-// remove lines anywhere. A crash, a panic or a shutdown may repeat a line.
+// remove lines anywhere. A crash, a panic, a shutdown or a repair such as Engine.Resume may repeat a line.
 //
 // In a branch of Parallel, ForEach or Map, call Logger on that branch's Context. Logger is allowed in steps, where every attempt writes its
 // lines. The logger is safe for concurrent use.

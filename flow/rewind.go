@@ -208,7 +208,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{
 		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
-		NextSeq: w.kept.LastSeq + 1, Branch: w.from.Branch,
+		NextSeq: w.kept.LastSeq + 1,
 	}
 	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {

@@ -118,7 +118,8 @@ func heldWaitBug(workflow, wait string, s signal) *bugError {
 			"If the payload is wrong, supply the right signal"
 	}
 	const format = "workflow %q holds the wait %q, because the signal %q is unread\n" +
-		"%s with the commands pause, signal, backdate and resume (docs/runbook.md#a-run-is-blocked-by-an-unread-signal). " +
+		"%s with the commands pause, signal, backdate and resume (docs/runbook.md#a-run-is-blocked-by-an-unread-signal), " +
+		"and discard any misspelt one. " +
 		"If the signal should not count, drop it with Engine.DiscardSignals or the command discard-signals, or pass its name to GuardSignals. " +
 		"The wait then times out or is cancelled, so the run may undo its actions."
 	return &bugError{message: fmt.Sprintf(format, workflow, wait, s.Name, remedy)}

@@ -38,24 +38,30 @@ func (c *Context) HasCall(name string) bool {
 	if names == nil || call.Name == "" || call.Kind == runformat.SignalKind && call.Wait < 1 {
 		c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
 	}
-	return slices.ContainsFunc(names, a.isStoredCall) || a.isAtRewoundCall(names)
+	return slices.ContainsFunc(names, a.isStoredCall) || c.isAtRewoundCall(names)
 }
 
-// isAtRewoundCall reports whether the run was last rewound to one of the names, and has not gone on without that call. Code that lacks the
-// call may have made a renamed one instead, whose effect the call would repeat.
-func (a *activation) isAtRewoundCall(names []string) bool {
+// isAtRewoundCall reports whether the run was last rewound to one of the names, and has stored no call since then that lies ahead of this
+// branch. Such a call shows that the run has gone on without the rewound one, perhaps to a renamed step whose effect it would repeat.
+func (c *Context) isAtRewoundCall(names []string) bool {
+	a := c.activation
 	rewind := a.initial.CurrentRewind()
 	if rewind.NextSeq == 0 || !slices.Contains(names, a.initial.currentCall(rewind.From)) {
 		return false
 	}
-	for name, cp := range a.history.All() {
-		kind := runformat.ParseCall(name).Kind
-		mayPrecedeCall := name == runformat.VersionCall || kind == runformat.NowKind || kind == runformat.KeepKind || kind == runformat.ChildKind
-		if cp.Seq >= rewind.NextSeq && !mayPrecedeCall && !branchPath(cp.Branch).isConcurrentWith(branchPath(rewind.Branch)) {
-			return false
+	isExcepted := a.initial.unreachedExceptions()
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	return !slices.ContainsFunc(a.storedCalls(), func(name string) bool {
+		call := a.initial.Calls[name]
+		isNewer := !isExcepted[name] && !call.Cancelled // a rewind keeps the state of no other call
+		branch := call.Branch
+		if cp := a.history.Get(name); cp != nil {
+			isNewer = cp.Seq >= rewind.NextSeq && !isChildResult(name) // a child's result has no branch, but its start has
+			branch = cp.Branch
 		}
-	}
-	return true
+		return isNewer && !a.position.usedNames[name] && !branchPath(branch).isConcurrentWith(c.path)
+	})
 }
 
 // isStoredCall reports whether the named call has a checkpoint or an attempt, or is a wait that the run has reached. A wait counts even if

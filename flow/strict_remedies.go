@@ -93,7 +93,7 @@ func hasCallExpression(name string) string {
 // newCallBefore returns a call that is new to the run, and at which the dry run d has stopped instead of reaching missed, or "". A stop in
 // another branch does not count, and neither does one after a later checkpoint, because unchanged code stops there too.
 func (a *activation) newCallBefore(d dryRun, missed string) string {
-	branch := branchPath(a.initial.Calls[missed].Branch) // empty for a pending wait, so every branch counts
+	branch := branchPath(a.initial.Calls[missed].Branch) // empty for a wait of an earlier release, so every branch counts
 	if cp := a.history.Get(missed); cp != nil {
 		branch = branchPath(cp.Branch)
 	}

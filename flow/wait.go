@@ -93,8 +93,11 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	c.flushPipeline()
 	a := c.activation
 	state, isNew := a.calls.stateOrNew(w.name, a.now)
-	if state.Signal = w.signalSource.signalName; isNew && !w.deadline.IsZero() {
-		if state.Until = w.deadline.UTC(); w.deadline.After(state.Since) {
+	state.Signal = w.signalSource.signalName
+	state.Branch = string(c.path)
+	if isNew && !w.deadline.IsZero() {
+		state.Until = w.deadline.UTC()
+		if w.deadline.After(state.Since) {
 			state.Until = roundUpForTimer(w.deadline)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func logLine(text string) call {
@@ -184,5 +185,26 @@ func TestLoggerWritesALineThatAPanicHasPrevented(t *testing.T) {
 		s.advance(time.Minute)
 
 		require.Equal(t, []string{"start", "a"}, s.loggedLines())
+	})
+}
+
+func TestEndOfATimeSliceBeforeAChildRepeatsNoLine(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		e := s.newEngine()
+		*internalsOf(e).TimeSlice = 0
+		child := flow.Register(e, "child", func(*flow.Context, int) (int, error) { return 0, nil })
+		s.deployOn(e, func(c *flow.Context) error {
+			_, err := flow.Map(c, "m", []int{0, 1}, 1, func(c *flow.Context, i, _ int) (int, error) {
+				c.Logger().Info("line", "text", i)
+				return flow.RunChild(c, child, fmt.Sprint(i), 0)
+			})
+			return err
+		})
+		start(s.fixture, s.w, "r", 0)
+		s.drain(e)
+
+		s.requireOutcome("DONE")
+		require.Equal(t, []string{"0", "1"}, s.loggedLines())
 	})
 }

@@ -124,17 +124,49 @@ func TestHasCallForgetsARewindWithTheNextRewindOrPeriod(t *testing.T) {
 }
 
 func TestHasCallDoesNotLeadBackToARewoundCallThatTheRunHasPassed(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "not strict": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
-		s.begin(s.step("old"), awaitParcel)
+	type detour struct {
+		isStrict, losesReply bool
+		steps                []string
+	}
+	strictCases(t, map[string]detour{
+		"checkpoint":                     {true, false, []string{"new"}},
+		"checkpoint, without Strict":     {false, false, []string{"new"}},
+		"failed attempt":                 {true, true, []string{"new"}},
+		"failed attempt, without Strict": {false, true, []string{"new"}},
+		"wait":                           {true, false, nil},
+	}, func(t *testing.T, s *rewindSaga, tc detour) {
+		s.opts.Strict = tc.isStrict
+		s.begin(s.request("old"), awaitParcel)
 		s.rewind("step old")
-		s.deploy(s.step("new"), awaitParcel)
+		replacement := inOrder()
+		if tc.steps != nil {
+			replacement = s.request("new")
+		}
+		if tc.losesReply {
+			s.loseReplies("new")
+		}
+		s.deploy(replacement, awaitParcel)
 		s.proceed()
+		s.replies.Clear()
 
-		s.deploy(ifHasCall("step old", s.step("old"), s.step("new")), awaitParcel)
+		s.deploy(ifHasCall("step old", s.request("old"), replacement), awaitParcel)
+		s.advance(time.Minute)
 		s.signal("shipped")
 
-		s.requireOutcome("DONE", "old", "new")
+		s.requireOutcome("DONE", append([]string{"old"}, tc.steps...)...)
+	})
+}
+
+func TestHasCallIsTrueForARewoundCallAfterAnAddedStep(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(s.step("check"), awaitParcel)
+		s.rewind("step check")
+
+		s.deploy(inParallel(inOrder(s.step("added"), sleepFor("added", time.Hour), ifHasCall("step check", s.step("check"))), awaitParcel))
+		s.proceed()
+		s.advance(time.Hour)
+
+		s.requireOutcome("WAITING", "check", "added", "check")
 	})
 }
 

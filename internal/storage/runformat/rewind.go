@@ -16,9 +16,8 @@ type Rewind struct {
 	// in its ParentLink.
 	Earlier []bson.ObjectID `json:"earlier"`
 	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
-	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind, and Branch is that of From. An earlier release omits both.
-	NextSeq int    `json:"next_seq,omitempty"`
-	Branch  string `json:"branch,omitempty"`
+	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind. An earlier release omits it.
+	NextSeq int `json:"next_seq,omitempty"`
 }
 
 // LacksKeys reports whether the run's generation began with a rewind by an earlier release. Such a release copies checkpoints

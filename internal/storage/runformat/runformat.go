@@ -204,7 +204,7 @@ type CallState struct {
 	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
 	// step is resolved again, because another attempt could repeat the action's effect.
 	MustResolve bool `json:"must_resolve,omitempty"`
-	Origin           // set only for a step, so that ResolveStep can copy it into the step's checkpoint
+	Origin           // ResolveStep copies it into a step's checkpoint; a wait has only Branch
 }
 
 // Origin says where the workflow function has made a call.
