@@ -345,7 +345,8 @@ func TestKeptInputsAddNoBytesToAWake(t *testing.T) {
 	mongotest.SkipIfShort(t, "moves large documents")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const inputBytes = 200_000
-		small, large := bytesOfWake(f, 0), bytesOfWake(newFixture(t, f.server), inputBytes)
+		small := bytesOfWake(f, 0)
+		large := bytesOfWake(newFixture(t, f.server), inputBytes)
 
 		t.Logf("a wake moves %d bytes with small kept inputs, and %d with large ones", small, large)
 		require.Less(t, large, small+inputBytes/20, "the margin allows for the polls of Drain")
