@@ -50,7 +50,8 @@ func startOrReplayChild[In, Out any](
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	c.flushPipeline()
-	lines := c.log.takeUndecided() // no state shows that the run has reached this call, so startChild writes them once it can no longer yield
+	// A branch that yields before the start stores no state of this call, so startChild writes the lines only once it has passed that point.
+	lines := c.log.takeUndecided()
 	started := c.replayCall(runformat.ChildStartKind.Call(id))
 	if started != nil && c.deliverCheckpointError(started, id) != nil {
 		return ch, nil, c.deliverCheckpointError(started, id)
@@ -96,6 +97,9 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
+			if state.Cancelled { // the activation that stored this state has written the lines
+				c.log.takeUndecided()
+			}
 			c.log.writeUndecided()
 			return c.cancelStep(cp.Name, state)
 		}

@@ -96,7 +96,8 @@ func (e savedRuns) CheckSaved(ctx context.Context, text []byte) error {
 		isValid := slices.Contains([]string{
 			runlog.KindResult, runlog.KindError, runlog.KindSignal, runlog.KindTimeout, runlog.KindCancelled, runlog.KindAction,
 		}, cp.Kind) || cp.Kind == runlog.KindKeep && json.Unmarshal([]byte(cp.Data.JSON), &cp.KeptSteps) == nil
-		if !isValid || cp.Name == "" || (*checkpoint)(&cp).IsMisnamedRecord() || hasInvalidJSON(cp.Data) || hasInvalidJSON(cp.Read) || !a.history.Add((*checkpoint)(&cp)) {
+		hasValidData := !hasInvalidJSON(cp.Data) && !hasInvalidJSON(cp.Read)
+		if !isValid || cp.Name == "" || (*checkpoint)(&cp).IsMisnamedRecord() || !hasValidData || !a.history.Add((*checkpoint)(&cp)) {
 			return fmt.Errorf("the checkpoint %q of run %q occurs twice, or has an invalid name, kind or data", cp.Name, r.ID)
 		}
 	}

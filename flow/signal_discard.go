@@ -9,7 +9,8 @@ import (
 )
 
 // DiscardSignals drops all unread signals of a run that have the given name, and wakes the run. A wait that Context.GuardSignals holds for
-// those signals can then time out or be cancelled. Description.RejectedSignals lists the latest 20 as dropped. Their keys still deduplicate.
+// those signals can then time out or be cancelled. Description.RejectedSignals lists the latest 20 as dropped. Their keys still
+// deduplicate.
 //
 // DiscardSignals does nothing if the run has no such signal. It keeps the requests of Engine.Ask, whose callers expect a reply. A run that
 // is executing notices the call within about a second. If it reads one of the signals before that, the signal is not listed as dropped.

@@ -114,7 +114,8 @@ func heldWaitBug(workflow, wait string, s signal) *bugError {
 		"(docs/flow/signals.md#renaming-a-signal). If the awaited event has happened, supply its signal"
 	if s.Error != "" {
 		remedy = "If the reader's type is wrong, fix it or roll back. The payload does not decode, or has a member that the type would lose; " +
-			"see Engine.Describe or `mongostore show`. For a lost member, add a field with that name, and use it if a deploy has renamed the field. " +
+			"see Engine.Describe or `mongostore show`. " +
+			"For a lost member, add a field with that name, and use it if a deploy has renamed the field. " +
 			"If the payload is wrong, supply the right signal"
 	}
 	const format = "workflow %q holds the wait %q, because the signal %q is unread\n" +

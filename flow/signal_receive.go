@@ -28,7 +28,8 @@ func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isL
 		if s.Name != w.signalName || a.history.HasConsumed(s.Number) {
 			continue
 		}
-		// Left unread, s makes the cancelled run start over, and is handled then. But a guarded wait must not be cancelled past an earlier signal.
+		// Left unread, s makes the cancelled run start over, and is handled then. But a guarded wait must not be cancelled past an earlier
+		// signal.
 		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) && (!isGuarded || !st.precedesCancellation(r, s)) {
 			continue
 		}

@@ -19,7 +19,7 @@ import (
 // "action pay" mean the same. Any other kind of name blocks the run.
 //
 // Use the result only to choose between code that begins with that call, and code that never makes it. The result changes once the run
-// makes the call, so a replay could not repeat any other decision.
+// makes the call, so a replay could not repeat any other decision. For a call in a branch, call HasCall in that branch.
 //
 // HasCall stores nothing, and also works without Options.Strict.
 func (c *Context) HasCall(name string) bool {
