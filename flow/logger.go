@@ -16,8 +16,8 @@ import (
 // In a branch of Parallel, ForEach or Map, call Logger on that branch's Context. Logger is allowed in steps, where every attempt writes its
 // lines. The logger is safe for concurrent use.
 //
-// A line that follows the result of a child, or begins an item of a Map, is formatted and written when the function reaches its next step or
-// wait, starts a child, or returns. Child.Wait does not count. At the end of a branch, such a line thus appears once all branches have
+// A line that follows the result of a child, or begins an item of a Map, is formatted and written when the function reaches its next step
+// or wait, starts a child, or returns. Child.Wait does not count. At the end of a branch, such a line thus appears once all branches have
 // returned.
 func (c *Context) Logger() *slog.Logger {
 	return slog.New(replayHandler{c, c.activation.cfg.Logger.Handler()}).With("run", c.RunID())
