@@ -192,7 +192,7 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal_receive.go",
 		Old: "err := w.reader.check(a, s.Payload, isGuarded)",
-		New: "var err error",
+		New: "var err error; _ = isGuarded",
 	},
 	{
 		Rule: "flow: a late signal wins", File: "flow/signal_receive.go",
