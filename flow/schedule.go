@@ -120,13 +120,18 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		first = planned
 	}
 	first, kind := s.reconcileWithPlannedTime(last, first, planned)
-	moved, hasMoved := s.followZoneData(a.initial.Zone, own, planned)
-	switch chosen := a.initial.ChosenTime; {
+	update, hasMoved := s.findZoneUpdate(a.initial.Zone, own, planned)
 	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
-	case s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive():
+	chosen := a.initial.ChosenTime
+	hasChosen := s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive()
+	switch {
+	case hasMoved && !a.dryRuns.isActive():
+		if hasChosen {
+			s.startChosenRun(c, chosen, kind)
+		}
+		return continueSchedule(a, s.positionAfterZoneUpdate(c, update))
+	case hasChosen:
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
-	case hasMoved:
-		return continueSchedule(a, moved)
 	// Skip first without calling SleepUntil. After a crash, a stored sleep would make first look like a missed time, which gets a run.
 	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))

@@ -72,11 +72,10 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) && r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
 		return errUnchanged
 	}
-	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
-	if moved, ok := s.followZoneData(r.Zone, p, planned); ok {
-		p = moved
-		kind = timeOnSchedule
+	if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved { // the schedule moves its position when it continues
+		return errUnchanged
 	}
+	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
 	if kind == timeMissedByOldSchedule { // planned had passed before the deploy and still needs its run, so it stays r's next time
 		if !s.recordDeployTime(r, planned) {
 			return errUnchanged

@@ -52,11 +52,15 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	}
 	if r != nil {
 		p, agrees := s.positionFromRun(r)
+		planned := plannedTime(p.last, r.Calls, nil)
+		if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved {
+			return s.storeBusyPeriod(ctx, p.last)
+		}
 		kind := timeOnSchedule
 		if !agrees {
 			p.next, kind, agrees = s.firstTimeAfterDeploy(r, p)
 		}
-		switch planned := plannedTime(p.last, r.Calls, nil); {
+		switch {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
 			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's own run reports bugs
@@ -79,7 +83,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 }
 
 // storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed. It is
-// used if s.next is random. Starting a run without a worker could then duplicate it, because a worker would compute another time and ID.
+// used if s.next is random, or the time zone data has changed. Starting a run without a worker could then duplicate it under another ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -142,9 +146,6 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
-	}
-	if moved, ok := s.followZoneData(r.Zone, own, planned); ok {
-		return moved.next, timeOnSchedule, true
 	}
 	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
 		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true

@@ -1,8 +1,10 @@
 package flow
 
 import (
+	"errors"
 	"time"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -33,25 +35,60 @@ func (p schedulePosition) zone() runformat.PlanZone {
 	return runformat.PlanZone{Name: p.loc.String(), Last: p.last.UTC(), Next: p.next.UTC(), LastOffset: lastOffset, NextOffset: nextOffset}
 }
 
-// followZoneData returns the position at which this engine's data put the clock readings of the stored last and planned time. own is this
-// engine's position at that last time. ok is false unless the data differ, and s.next leads from the one reading to the other.
-func (s *schedule) followZoneData(stored runformat.PlanZone, own schedulePosition, planned time.Time) (moved schedulePosition, ok bool) {
+// zoneUpdate describes how this engine's time zone data moves a stored position.
+type zoneUpdate struct {
+	moved schedulePosition // the instants at which the clock now shows the stored readings
+	shift time.Duration    // from the planned time to moved.next
+}
+
+// findZoneUpdate compares this engine's data with the stored zone. own is this engine's position at the stored last time. ok is false
+// unless the data differ, and s.next leads from the reading of the last time to that of the planned time.
+func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePosition, planned time.Time) (u zoneUpdate, ok bool) {
 	isStale := !stored.Last.Equal(own.last) || !stored.Next.Equal(planned) // an earlier release moves the position, but not the zone
 	if stored.Name == "" || isStale || own.next.Equal(planned) {
-		return moved, false
+		return u, false
 	}
 	current := schedulePosition{own.last, planned, own.loc}.zone()
 	lastShift := time.Duration(stored.LastOffset-current.LastOffset) * time.Second
 	nextShift := time.Duration(stored.NextOffset-current.NextOffset) * time.Second
 	if current.Name != stored.Name || lastShift == 0 && nextShift == 0 {
-		return moved, false
+		return u, false
 	}
 	next := planned.Add(nextShift)
 	if own.next.Equal(next) { // keep the last time if possible, because SkipOverlap finds the previous run by it
-		return own, true
+		return zoneUpdate{own, nextShift}, true
 	}
 	// The last time must move too. If the clock now shows its reading later, own.next may be that same reading, which has had its run. If the
 	// clock shows it earlier, next may not be after the old instant, as in a new schedule, and own.next would skip it.
-	moved = s.positionAt(own.last.Add(lastShift))
-	return moved, moved.next.Equal(next)
+	moved := s.positionAt(own.last.Add(lastShift))
+	return zoneUpdate{moved, nextShift}, moved.next.Equal(next)
+}
+
+// positionAfterZoneUpdate returns where the schedule continues. An engine with the old data may have started runs and then crashed. Those
+// times must not get a second run at their new instants, so the position lies after the latest of them.
+func (s *schedule) positionAfterZoneUpdate(c *Context, u zoneUpdate) schedulePosition {
+	reached := u.moved
+	for p := u.moved; ; {
+		old := p.next.Add(-u.shift)
+		if s.hasRun(c, old) {
+			reached = s.positionAt(old.Add(max(u.shift, 0))) // after both instants
+		}
+		p = s.positionAt(p.next)
+		if !p.isDue(c.activation.now().Add(u.shift)) { // its old instant has not passed
+			return reached
+		}
+	}
+}
+
+// hasRun reports whether the schedule has started a run for the time at.
+func (s *schedule) hasRun(c *Context, at time.Time) bool {
+	r, _, err := c.activation.inspect(c.activation.ctx, s.runID(at))
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound):
+		return false
+	case errors.Is(err, mongostore.ErrDamaged):
+		return true
+	}
+	c.stopIf(err)
+	return s.isRunFor(at, r)
 }

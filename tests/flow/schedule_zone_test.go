@@ -1,11 +1,13 @@
 package flow_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
 
@@ -103,6 +105,79 @@ func TestUpdateOfZoneDataRepeatsNoRunWhileAScheduleWaitsForThePreviousRun(t *tes
 		f.clock.RunFor(t, 5*time.Hour, e)
 
 		requireReportTimes(t, f, e, "1T18 2T19")
+	})
+}
+
+// crashAfterStart returns once an engine with the old data has started the run for the latest due time, and has lost its lease.
+func (u zoneUpdate) crashAfterStart(f *fixture, opts flow.ScheduleOptions) {
+	next, err := cron.Parse(u.cron, time.FixedZone("Asia/Almaty", u.from*3600))
+	require.NoError(f.t, err)
+	crashed := newFreezingProcessOn(f, f.client, 1)
+	report := flow.Register[time.Time, int](crashed.Engine, "report", nil)
+	report.ScheduleWith("report", next, func(at time.Time) time.Time {
+		_, err := report.Start(f.ctx(), "report@"+at.Format(time.RFC3339), at)
+		assert.NoError(f.t, err)
+		crashed.freeze()
+		return at
+	}, opts)
+	require.True(f.t, crashed.drainUntilFrozen(1))
+}
+
+func TestUpdateOfZoneDataRepeatsNoRunThatACrashedEngineHasStarted(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, u := range []zoneUpdate{
+		{"@daily", 6, 3, 18, "1T18 2T21"}, {"@daily", 3, 6, 21, "1T21 2T18"}, // the offsets differ by more than the lease lasts
+		{"@daily", 6, 3, 66, "3T18 4T21"}, {"@daily", 3, 6, 69, "3T21 4T18"}, // the first two times are missed
+	} {
+		for _, variant := range []string{"plain", "SkipOverlap", "paused"} {
+			t.Run(fmt.Sprint("from ", u.from, " at ", u.at, " ", variant), func(t *testing.T) {
+				onAnyServer(t, func(t *testing.T, f *fixture) {
+					opts := flow.ScheduleOptions{SkipOverlap: variant == "SkipOverlap"}
+					e := u.deploy(f, u.from, opts)
+					f.clock.Advance(time.Duration(u.at) * time.Hour)
+					u.crashAfterStart(f, opts)
+					if variant == "paused" {
+						_, err := e.Store().Pause(f.ctx(), "schedule report")
+						require.NoError(t, err)
+					}
+
+					e = u.deploy(f, u.to, opts)
+					_, err := e.Store().Resume(f.ctx(), "schedule report")
+					require.NoError(t, err)
+					f.clock.RunFor(t, 30*time.Hour, e)
+
+					requireReportTimes(t, f, e, u.runs)
+				})
+			})
+		}
+	}
+}
+
+func TestUpdateOfZoneDataSkipsNoTimeThatPassesWhileAllWorkersAreBusy(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		var begun stepJournal
+		daily := zoneUpdate{cron: "@daily"}
+		daily.deploy(f, 5, flow.ScheduleOptions{})
+		next, err := cron.Parse(daily.cron, time.FixedZone("Asia/Almaty", 6*3600))
+		require.NoError(t, err)
+		opts := oneWorker
+		opts.StopTimeout = time.Millisecond
+		busy := addSchedule(f, f.engine(opts), new(stepJournal), next, scheduledTime)
+		addWitness(busy)
+		start(f, registerFunc(busy, funcOfOneStep(func(ctx context.Context) error { begun.add("work"); <-ctx.Done(); return nil })), "long", 0)
+		f.clock.Advance(time.Minute)
+		stop := f.run(busy)
+		pollUntil(f, "the worker is busy", func() bool { return len(begun.all()) > 0 })
+		f.clock.Advance(18*time.Hour + 30*time.Minute) // between the new and the old instant
+		awaitPlan(f, busy, "witness", 19)
+		stop()
+		f.clock.Advance(48 * time.Hour)
+
+		e := daily.deploy(f, 6, flow.ScheduleOptions{})
+
+		requireReportTimes(t, f, e, "1T18 3T18")
 	})
 }
 
