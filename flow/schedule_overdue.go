@@ -83,7 +83,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 }
 
 // storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed. It is
-// used if s.next is random, or the time zone data has changed. Starting a run without a worker could then duplicate it under another ID.
+// used if s.next is random or the time zone data has changed. Starting a run without a worker could then duplicate it under another ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()

@@ -68,13 +68,16 @@ func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePositio
 // times must not get a second run at their new instants, so the position lies after the latest of them.
 func (s *schedule) positionAfterZoneUpdate(c *Context, u zoneUpdate) schedulePosition {
 	reached := u.moved
+	now := c.activation.now()
 	for p := u.moved; ; {
 		old := p.next.Add(-u.shift)
-		if s.hasRun(c, old) {
-			reached = s.positionAt(old.Add(max(u.shift, 0))) // after both instants
-		}
 		p = s.positionAt(p.next)
-		if !p.isDue(c.activation.now().Add(u.shift)) { // its old instant has not passed
+		if s.hasRun(c, old) {
+			reached = p
+		} else if s.isWithinCatchUp(old, now) { // an engine would have started this time first, so a later run is not an engine's
+			return reached
+		}
+		if !p.isDue(now.Add(u.shift)) { // its old instant has not passed
 			return reached
 		}
 	}

@@ -154,6 +154,36 @@ func TestUpdateOfZoneDataRepeatsNoRunThatACrashedEngineHasStarted(t *testing.T) 
 	}
 }
 
+func TestUpdateOfZoneDataSkipsNoTimeThatCloselyFollowsARunOfACrashedEngine(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		u := zoneUpdate{cron: "0 2,4 * * *", from: 3, to: 6}
+		f.clock.Advance(2 * time.Hour)
+		u.deploy(f, u.from, flow.ScheduleOptions{})
+		f.clock.Advance(21 * time.Hour)
+		u.crashAfterStart(f, flow.ScheduleOptions{})
+
+		e := u.deploy(f, u.to, flow.ScheduleOptions{})
+
+		requireReportTimes(t, f, e, "1T22 1T23") // 4:00 by the new data, and 2:00 by the old data
+	})
+}
+
+func TestUpdateOfZoneDataCatchesUpWithTheTimesBeforeARunThatWasStartedByHand(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		daily := zoneUpdate{cron: "@daily"}
+		opts := flow.ScheduleOptions{CatchUp: 96 * time.Hour}
+		daily.deploy(f, 6, opts)
+		f.clock.Advance(70 * time.Hour)
+		start(f, flow.Register[time.Time, int](f.engine(flow.Options{}), "report", nil), "report@2024-01-03T18:00:00Z", f.clock.Now())
+
+		e := daily.deploy(f, 5, opts)
+
+		requireReportTimes(t, f, e, "1T19 2T19 3T18 3T19")
+	})
+}
+
 func TestUpdateOfZoneDataSkipsNoTimeThatPassesWhileAllWorkersAreBusy(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
@@ -170,6 +200,7 @@ func TestUpdateOfZoneDataSkipsNoTimeThatPassesWhileAllWorkersAreBusy(t *testing.
 		f.clock.Advance(time.Minute)
 		stop := f.run(busy)
 		pollUntil(f, "the worker is busy", func() bool { return len(begun.all()) > 0 })
+		pollUntil(f, "the witness exists", func() bool { return len(storedRunIDs(f, busy, "schedule witness")) > 0 })
 		f.clock.Advance(18*time.Hour + 30*time.Minute) // between the new and the old instant
 		awaitPlan(f, busy, "witness", 19)
 		stop()
