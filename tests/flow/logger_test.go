@@ -69,6 +69,30 @@ func TestLoggingIsNoDeploy(t *testing.T) {
 	})
 }
 
+func TestLoggerWritesTheLinesBeforeACancelledChildOnce(t *testing.T) {
+	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+		e := s.newEngine()
+		nap := flow.Register(e, "nap", func(c *flow.Context, _ int) (int, error) { return 0, flow.Sleep(c, "nap", time.Hour) })
+		child := func(id string) call {
+			return func(c *flow.Context) error { _, _ = flow.RunChild(c, nap, id, 0); return nil }
+		}
+		s.deployOn(e, child("a"), logLine("a"), child("b"), logLine("b"), sleepFor("clean up", 5*time.Hour))
+		start(s.fixture, s.w, "r", 0)
+		s.drain(e)
+		_, err := e.Store().Pause(s.ctx(), "r") // so that the child finishes before the cancellation
+		require.NoError(t, err)
+		s.advance(time.Hour)
+		require.NoError(t, e.Cancel(s.ctx(), "r"))
+		_, err = e.Store().Resume(s.ctx(), "r")
+		require.NoError(t, err)
+
+		s.drain(e)
+		s.wake()
+
+		require.Equal(t, []string{"a", "b"}, s.loggedLines())
+	})
+}
+
 func TestLoggerWritesTheLinesAfterAChildOnce(t *testing.T) {
 	strictVariant(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
