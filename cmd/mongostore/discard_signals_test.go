@@ -40,6 +40,7 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	s.runFor(t, 0)
 	shown := s.requireRun(t, "show -flow o", exitOK, "blocked by an unread signal", "1 unread signal\nshippd  1 signal\n")
 	require.NotContains(t, shown.out, "until a deploy")
+	require.Contains(t, shown.out, " ago, at "+formatTime(s.clock.Now()), "backdate needs a time before the deadline")
 
 	s.requireRun(t, "discard-signals o shippd", exitDryRun,
 		"would lose 1 unread signal shippd", "times out or is cancelled", "undo its actions")
