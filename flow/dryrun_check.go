@@ -18,7 +18,7 @@ import (
 // does not need Run. The function's code outside steps does run.
 //
 // Returns ErrConflict, which names the calls or the field and the remedies, in these cases:
-//   - A bug would block the run, or this engine is Strict and would block it.
+//   - A bug would block the run, or this engine is Strict and would block it for a stored call or value. Unread signals are not checked.
 //   - The replay misses a checkpoint, a step that has begun, or a call at which the run waits. That happens after such a call was renamed
 //     or removed, or another was added before it.
 //   - A stored value would lose a field, with or without Options.Strict.

@@ -110,9 +110,11 @@ func (st *signalState) blockingBugLocked(r *run) (bug *bugError, isOutdated bool
 // heldWaitBug returns the error of a run that s blocks. causes.ParseDifference reads it. The error omits s.Error, which can quote the
 // payload.
 func heldWaitBug(workflow, wait string, s signal) *bugError {
-	remedy := "If a deploy has renamed the signal, read both names, and pass the new name to GuardSignals during the old wait " +
+	remedy := "If a deploy has renamed the signal, read both names, and pass the unread name to GuardSignals during this wait " +
 		"(docs/flow/signals.md#renaming-a-signal). If the awaited event has happened, supply its signal"
+	listing := ". If such signals may come early or be repeated, pass their name to GuardSignals"
 	if s.Error != "" {
+		listing = "" // the wait would read a listed payload despite its lost member, and so would not time out
 		remedy = "If the reader's type is wrong, fix it or roll back. The payload does not decode, or has a member that the type would lose; " +
 			"see Engine.Describe or `mongostore show`. " +
 			"For a lost member, add a field with that name, and use it if a deploy has renamed the field. " +
@@ -121,7 +123,7 @@ func heldWaitBug(workflow, wait string, s signal) *bugError {
 	const format = "workflow %q holds the wait %q, because the signal %q is unread\n" +
 		"%s with the commands pause, signal, backdate and resume (docs/runbook.md#a-run-is-blocked-by-an-unread-signal), " +
 		"and discard any misspelt one. " +
-		"If the signal should not count, drop it with Engine.DiscardSignals or the command discard-signals, or pass its name to GuardSignals. " +
+		"If the signal should not count, drop it with Engine.DiscardSignals or the command discard-signals%s. " +
 		"The wait then times out or is cancelled, so the run may undo its actions."
-	return &bugError{message: fmt.Sprintf(format, workflow, wait, s.Name, remedy)}
+	return &bugError{message: fmt.Sprintf(format, workflow, wait, s.Name, remedy, listing)}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -78,6 +79,22 @@ func TestGuardBlocksInsteadOfRefundingAShippedOrder(t *testing.T) {
 
 		s.discard("shippd")
 		s.requireOutcome("FAILED", "charge book", "refund book")
+	})
+}
+
+// A wait reads a listed signal despite a lost member, so that remedy would pay out zero instead of ending the wait.
+func TestGuardAdvisesToListOnlyASignalThatIsNotRejected(t *testing.T) {
+	strictCases(t, map[string]string{"misspelt": "shippd", "rejected": "shipped"}, func(t *testing.T, s *rewindSaga, name string) {
+		s.begin(guardSignals(), func(c *flow.Context) error {
+			_, err := flow.WaitForSignal[struct{ Cents int }](c, "shipped", parcelTimeout)
+			return err
+		})
+		s.sendJSON(name, `{"Amount":4200}`)
+
+		s.advance(parcelTimeout)
+
+		s.requireBlocked(heldBy("signal shipped#1", name))
+		require.Equal(t, name == "shippd", strings.Contains(s.log.String(), "name to GuardSignals"))
 	})
 }
 
