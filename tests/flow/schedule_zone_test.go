@@ -116,7 +116,7 @@ func (u zoneUpdate) crashAfterStart(f *fixture, opts flow.ScheduleOptions) {
 	report := flow.Register[time.Time, int](crashed.Engine, "report", nil)
 	report.ScheduleWith("report", next, func(at time.Time) time.Time {
 		_, err := report.Start(f.ctx(), "report@"+at.Format(time.RFC3339), at)
-		assert.NoError(f.t, err)
+		assert.NoError(f.t, err) //nolint:testifylint // not in the test's goroutine
 		crashed.freeze()
 		return at
 	}, opts)
