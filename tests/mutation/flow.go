@@ -60,7 +60,7 @@ var flowEdits = []Edit{
 	{
 		Rule: "flow: a suspension is returned as an error", File: "flow/wait.go",
 		Old: "if !c.park(parkedInWait, changed, until) {\n\t\t\tc.stop()",
-		New: `if _ = changed; true { return &checkpoint{Kind: runlog.KindError, Message: "suspended"}`,
+		New: `if _, _ = changed, until; true { return &checkpoint{Kind: runlog.KindError, Message: "suspended"}`,
 	},
 	{
 		Rule: "flow: a database error is returned to the function", File: "flow/context.go",
