@@ -176,7 +176,7 @@ func (m *cronModel) pickOperation(rnd *rand.Rand, zone string) cronOperation {
 	case n < 4 && exists:
 		m.set(modelCalendar{})
 		if m.missed = nil; n == 2 {
-			return cronOperation{"cancel", func(ctx context.Context, c *calendar) error { return c.e.Cancel(ctx, acmeSchedule) }}
+			return cronOperation{"cancel", cancelUnlessCancelled}
 		}
 		return cronOperation{"terminate", func(ctx context.Context, c *calendar) error { return terminateIfUnfinished(ctx, c, acmeSchedule) }}
 	case n < 5 && exists, n < 12 && m.isPaused:
@@ -199,6 +199,15 @@ func (m *cronModel) pickOperation(rnd *rand.Rand, zone string) cronOperation {
 	}
 	spec := m.current.Spec
 	return cronOperation{fmt.Sprint("set ", spec), func(ctx context.Context, c *calendar) error { return c.Set(ctx, "acme", spec) }}
+}
+
+// cancelUnlessCancelled is idempotent. After a crash, the schedule may have ended before the new process repeats the call.
+func cancelUnlessCancelled(ctx context.Context, c *calendar) error {
+	d, err := c.e.Describe(ctx, acmeSchedule)
+	if err != nil || d.Summary.Status == "CANCELLED" {
+		return err
+	}
+	return c.e.Cancel(ctx, acmeSchedule)
 }
 
 func terminateIfUnfinished(ctx context.Context, c *calendar, id string) error {
