@@ -302,9 +302,7 @@ func (s *rewindSaga) storeRequest(name string, payload any) {
 	ctx, cancel := context.WithCancel(s.ctx())
 	asked := make(chan error)
 	go func() { asked <- s.operator.Ask(ctx, "r", name, payload, "key", nil) }()
-	for snapshotFields(s.fixture, s.e, "r")["requests"] == nil {
-		time.Sleep(time.Millisecond)
-	}
+	pollUntil(s.fixture, "the run has the request", func() bool { return snapshotFields(s.fixture, s.e, "r")["requests"] != nil })
 	cancel()
 	require.ErrorIs(s.t, <-asked, context.Canceled)
 }
