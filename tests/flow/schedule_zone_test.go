@@ -69,6 +69,12 @@ func requireReportTimes(t *testing.T, f *fixture, e *flow.Engine, want string) {
 	require.Equal(t, want, strings.Join(runs, " "))
 }
 
+func TestFixedScheduleStartsOnceIfItsTimeMovesAnHourLater(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		zoneUpdate{cron: "0 0 2 * *", from: 6, to: 5, at: 18.5, runs: "1T18"}.check(t, f, flow.ScheduleOptions{}, false)
+	})
+}
+
 func TestUpdateOfZoneDataRepeatsAndSkipsNoRunOfAFixedSchedule(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	t.Parallel()
