@@ -53,12 +53,17 @@ func (s *StaleReads) Serve(m *Message) Action {
 	if level != "majority" || !s.isActive.Load() || s.waitsForALaterCommitPoint(m) {
 		return Pass
 	}
+	return ReadAt(m, s.commitPoint)
+}
+
+// ReadAt replaces a read with a snapshot read at the given cluster time. The request must have a read concern.
+func ReadAt(m *Message, clusterTime any) Action {
 	var request bson.D
 	elements, _ := m.Request.Elements() // the proxy has validated the request
 	for _, e := range elements {
 		var value any = e.Value()
 		if e.Key() == "readConcern" {
-			value = bson.D{{Key: "level", Value: "snapshot"}, {Key: "atClusterTime", Value: s.commitPoint}}
+			value = bson.D{{Key: "level", Value: "snapshot"}, {Key: "atClusterTime", Value: clusterTime}}
 		}
 		request = append(request, bson.E{Key: e.Key(), Value: value})
 	}
