@@ -3,7 +3,9 @@ package main
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"net"
+	"os"
 	"sync"
 	"time"
 )
@@ -60,6 +62,12 @@ func (p *delayProxy) serve(ctx context.Context, client net.Conn, target string) 
 
 // forward copies data until a read fails.
 func (p *delayProxy) forward(from, to net.Conn) {
+	timer, err := newSleeper()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "bench/peers:", err)
+		return
+	}
+	defer timer.close()
 	type chunk struct {
 		data []byte
 		due  time.Time
@@ -76,7 +84,7 @@ func (p *delayProxy) forward(from, to net.Conn) {
 		}
 	})
 	for c := range inTransit {
-		time.Sleep(time.Until(c.due))
+		timer.sleepUntil(c.due)
 		_, _ = to.Write(c.data) // if the connection is broken, the read in the other direction fails too
 	}
 }
