@@ -71,6 +71,7 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 			Queries struct {
 				Documents int64 `bson:"scannedObjects"`
 			} `bson:"queryExecutor"`
+			Members memberRequests `bson:",inline"`
 		}
 		WiredTiger struct {
 			Log struct {
@@ -85,9 +86,26 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 	ownBytes := m.statusBytes.Add(int64(len(reply))) - int64(len(reply)) // the server has not counted this reply yet
 	cpu := time.Duration(status.Process.User+status.Process.System) * time.Microsecond
 	return usage{
-		cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests,
+		cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests - status.Metrics.Members.total(),
 		documents: status.Metrics.Queries.Documents, networkBytes: status.Network.In + status.Network.Out - ownBytes,
 	}, err
+}
+
+// memberRequests holds the metrics of serverStatus that count the requests of other members.
+type memberRequests struct {
+	Commands struct {
+		Heartbeats struct{ Total int64 } `bson:"replSetHeartbeat"`
+		Positions  struct{ Total int64 } `bson:"replSetUpdatePosition"`
+	}
+	Repl struct {
+		Network struct {
+			OplogReads struct{ Num int64 } `bson:"oplogGetMoresProcessed"`
+		}
+	}
+}
+
+func (r memberRequests) total() int64 {
+	return r.Commands.Heartbeats.Total + r.Commands.Positions.Total + r.Repl.Network.OplogReads.Num
 }
 
 func (m *mongoServer) version(ctx context.Context) (string, error) {

@@ -50,7 +50,7 @@ type usage struct {
 	logBytes  int64         // bytes written to the journal or write-ahead log
 
 	// Only MongoDB reports these.
-	commands     int64 // requests received from all clients
+	commands     int64 // requests received from all clients, except other members
 	documents    int64 // documents examined
 	networkBytes int64 // received and sent
 }
