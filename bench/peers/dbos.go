@@ -19,6 +19,8 @@ type dbosEngine struct {
 	pool    *pgxpool.Pool // for counting unfinished workflows
 	client  dbos.Client
 	started func() // called at the start of each job
+
+	notifyInterval time.Duration // at which a runtime notifies other processes of its events; 0 is the default
 }
 
 const dbosQueue = "jobs"
@@ -32,7 +34,7 @@ func openDBOS(ctx context.Context, uri string, settings jobs.Settings) (jobs.Eng
 		return nil, err
 	}
 	d := &dbosEngine{uri: uri, pool: pool}
-	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(discardLogger)); err != nil {
+	if err := migrateDBOS(ctx, uri); err != nil {
 		return nil, err
 	}
 	if d.client, err = dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: discardLogger}); err != nil {
@@ -44,6 +46,11 @@ func openDBOS(ctx context.Context, uri string, settings jobs.Settings) (jobs.Eng
 	return d, err
 }
 
+// migrateDBOS saves time by not waiting for a standby after each of DBOS's many migrations. Other connections still wait.
+func migrateDBOS(ctx context.Context, uri string) error {
+	return dbos.Migrate(ctx, uri+"&synchronous_commit=local", dbos.WithMigrateLogger(discardLogger))
+}
+
 func (d *dbosEngine) Close() {
 	_ = dbos.Shutdown(d.client, time.Second)
 	d.pool.Close()
@@ -53,13 +60,21 @@ const appName, fiveStepName = "peers", "ship"
 
 // newRuntime returns a DBOS context that is ready for Launch. Each job calls started.
 func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Context, error) {
-	running, err := dbos.NewContext(ctx, dbos.Config{DatabaseURL: d.uri, AppName: appName, ApplicationVersion: "1", Logger: discardLogger})
+	running, err := dbos.NewContext(ctx, dbos.Config{
+		DatabaseURL: d.uri, AppName: appName, ApplicationVersion: "1", Logger: discardLogger,
+		NotificationCoalesceInterval: d.notifyInterval,
+	})
 	if err != nil {
 		return nil, err
 	}
 	d.started = started
 	dbos.RegisterWorkflow(running, d.job, dbos.WithWorkflowName("job"))
 	dbos.RegisterWorkflow(running, fiveStepWorkflow, dbos.WithWorkflowName(fiveStepName))
+	dbos.RegisterWorkflow(running, sleepingWorkflow)
+	dbos.RegisterWorkflow(running, parentWorkflow)
+	dbos.RegisterWorkflow(running, childWorkflow)
+	dbos.RegisterWorkflow(running, timedWorkflow, dbos.WithWorkflowName(timedName))
+	dbos.RegisterWorkflow(running, answeringWorkflow, dbos.WithWorkflowName(answeringName))
 	return running, nil
 }
 
@@ -83,7 +98,12 @@ func fiveStepWorkflow(ctx dbos.Context, input jobs.Payload) (done int, err error
 }
 
 func runFiveSteps(running dbos.Context) (int, error) {
-	handle, err := dbos.RunWorkflow(running, fiveStepWorkflow, jobs.SamplePayload)
+	return runAndWait(running, fiveStepWorkflow, jobs.SamplePayload)
+}
+
+// runAndWait starts a child if ctx belongs to a workflow.
+func runAndWait[P any](ctx dbos.Context, workflow dbos.Workflow[P, int], input P) (int, error) {
+	handle, err := dbos.RunWorkflow(ctx, workflow, input)
 	if err != nil {
 		return 0, err
 	}

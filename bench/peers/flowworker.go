@@ -17,6 +17,9 @@ import (
 // and stops when its input is closed.
 const envFlowWorker = "MONGOSTORE_PEERS_FLOW_WORKER" // the name of the peer
 
+// envNotifyInterval passes dbosPolls.notify to a flow worker.
+const envNotifyInterval = "MONGOSTORE_PEERS_NOTIFY_INTERVAL"
+
 // runFlowWorker is the main function of a flow worker.
 func runFlowWorker(ctx context.Context, name, uri string) error {
 	answer := func() error {
@@ -30,17 +33,21 @@ func runFlowWorker(ctx context.Context, name, uri string) error {
 		return nil
 	}
 	if name == dbosName {
-		return withRunningDBOS(ctx, uri, func(jobs.Workflows) error { return answer() })
+		notifyInterval, err := time.ParseDuration(os.Getenv(envNotifyInterval))
+		if err != nil {
+			return fmt.Errorf("%s: %w", envNotifyInterval, err)
+		}
+		return withRunningDBOS(ctx, uri, notifyInterval, func(jobs.LocalWorkflows) error { return answer() })
 	}
 	return withFlowAt(ctx, name, uri, strictFlow, options.Client(), launchAnd(ctx, func(jobs.Flow) error { return answer() }))
 }
 
 // withFlowWorkers calls use while n flow workers execute the peer's workflows. m counts their CPU time.
-func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use func() error) error {
+func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use func() error, env ...string) error {
 	if n == 0 {
 		return use()
 	}
-	cmd, in, out, err := startSelf(ctx, envFlowWorker+"="+name, envChildURI+"="+uri)
+	cmd, in, out, err := startSelf(ctx, append(env, envFlowWorker+"="+name, envChildURI+"="+uri)...)
 	if err != nil {
 		return err
 	}
@@ -52,7 +59,7 @@ func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use
 	}
 	if _, err = readCPU(); err == nil { // the first answer shows that the worker is ready
 		m.workerCPUs = append(m.workerCPUs, readCPU)
-		err = withFlowWorkers(ctx, n-1, name, uri, m, use)
+		err = withFlowWorkers(ctx, n-1, name, uri, m, use, env...)
 	}
 	return errors.Join(err, in.Close(), cmd.Wait())
 }

@@ -51,6 +51,9 @@ func remoteLatency(ctx context.Context, s openPeer, m *meter) error {
 // wait for the next poll. The jitter avoids synchronising with poll intervals.
 func idlePause() { time.Sleep(110*time.Millisecond + rand.N(20*time.Millisecond)) }
 
+// claimPause is longer than an engine's minimum interval between claims.
+func claimPause() { time.Sleep(30 * time.Millisecond) }
+
 func noPause() {}
 
 // endFunc waits for the end of a measured job and returns its time.
@@ -72,6 +75,9 @@ func (m *meter) measureLatency(ctx context.Context, pause func(), write func(con
 		if err != nil {
 			return err
 		}
+		if at.Before(begin) {
+			return errors.New("a job began before it was submitted, so an earlier job ran twice")
+		}
 		took[i] = harness.Micros(at.Sub(begin))
 	}
 	m.result.Time = harness.Median(took)
@@ -92,12 +98,13 @@ type childProcess struct {
 	out *bufio.Reader
 }
 
-func startChild(ctx context.Context, s openPeer) (*childProcess, error) {
+func startChild(ctx context.Context, s openPeer, env ...string) (*childProcess, error) {
 	settings, err := json.Marshal(s.settings)
 	if err != nil {
 		return nil, err
 	}
-	cmd, in, out, err := startSelf(ctx, envChild+"="+s.name, envChildURI+"="+s.uri, envSettings+"="+string(settings))
+	env = append(env, envChild+"="+s.name, envChildURI+"="+s.uri, envSettings+"="+string(settings))
+	cmd, in, out, err := startSelf(ctx, env...)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +139,7 @@ func runChild(ctx context.Context, name string) error {
 	}
 	defer engine.Close()
 	printTime := func() { fmt.Println(time.Now().UnixNano()) }
-	w, err := engine.StartWorker(ctx, printTime)
+	w, err := startChildWorker(ctx, engine, printTime)
 	if err != nil {
 		return err
 	}
@@ -140,4 +147,11 @@ func runChild(ctx context.Context, name string) error {
 	printTime()
 	_, err = io.Copy(io.Discard, os.Stdin)
 	return err
+}
+
+func startChildWorker(ctx context.Context, engine jobs.Engine, started func()) (*jobs.Worker, error) {
+	if os.Getenv(envChildOutbox) != "" {
+		return startOutboxWorker(ctx, engine, started)
+	}
+	return engine.StartWorker(ctx, started)
 }

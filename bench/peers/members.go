@@ -27,7 +27,7 @@ func runMembers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	results.print(membersTable)
+	results.print(membersTables...)
 	return publish(func(all *Results) { all.Members = *results })
 }
 

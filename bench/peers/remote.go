@@ -17,10 +17,9 @@ var strictFlow = jobs.FlowSettings{IsStrict: true}
 const slowStepTime = 700 * time.Millisecond
 
 func remoteRows() []rowSpec {
-	sparse, frequent := dbosPolls{50 * time.Millisecond, 20 * time.Millisecond}, dbosPolls{fastestPollInterval, fastestPollInterval}
 	return []rowSpec{
-		{name: "flow/remote/concurrent", run: remoteWorkflowRow(jobs.Concurrency, sparse), jobs: jobCounts{1_500, 1_500, 0, 750}},
-		{name: "flow/remote/single", run: remoteWorkflowRow(1, frequent), jobs: jobCounts{60, 60, 0, 60}},
+		{name: "flow/remote/concurrent", run: remoteWorkflowRow(jobs.Concurrency, sparsePolls), jobs: jobCounts{1_500, 1_500, 0, 750}},
+		{name: "flow/remote/single", run: remoteWorkflowRow(1, frequentPolls), jobs: jobCounts{60, 60, 0, 60}},
 		{name: "flow/remote/ask", run: askRow(0), jobs: bothRevisions(21), isLatency: true},
 		{name: "flow/remote/ask/slow", run: askRow(slowStepTime), jobs: bothRevisions(21), isLatency: true},
 	}
@@ -39,21 +38,56 @@ func withRemoteFlow(ctx context.Context, p peer, workers int, m *meter, use func
 	})
 }
 
+// withRemoteWorkflows calls use with a client of the peer, whose workflows one flow worker executes.
+func withRemoteWorkflows(ctx context.Context, p peer, polls dbosPolls, m *meter, use func(jobs.RemoteWorkflows) error) error {
+	if p.name == dbosName {
+		return withDBOSQueue(ctx, p, polls, m, use)
+	}
+	return withRemoteFlow(ctx, p, 1, m, func(f jobs.Flow) error { return use(f) })
+}
+
 // remoteWorkflowRow is like workflowRow. Frequent polls suit a lone caller of DBOS, but slow down concurrent ones.
 func remoteWorkflowRow(callers int, polls dbosPolls) workloadFunc {
 	return func(ctx context.Context, p openPeer, m *meter) error {
-		if p.name == dbosName {
-			return withDBOSQueue(ctx, p.peer, polls, m, func(w jobs.Workflows) error { return measureWorkflows(ctx, w, callers, m) })
-		}
-		return withRemoteFlow(ctx, p.peer, 1, m, func(f jobs.Flow) error { return measureWorkflows(ctx, f, callers, m) })
+		return withRemoteWorkflows(ctx, p.peer, polls, m, func(w jobs.RemoteWorkflows) error { return measureWorkflows(ctx, w, callers, m) })
 	}
 }
 
 // askRow measures the time until Ask returns, for runs that are suspended.
 func askRow(stepTime time.Duration) workloadFunc {
 	return func(ctx context.Context, p openPeer, m *meter) error {
-		return withRemoteFlow(ctx, p.peer, 1, m, func(f jobs.Flow) error {
-			return measureSuspendedRuns(ctx, m, func(ctx context.Context) (jobs.Call, error) { return f.StartAnswering(ctx, stepTime) })
+		return withRemoteWorkflows(ctx, p.peer, requestPolls, m, func(w jobs.RemoteWorkflows) error {
+			return measureSuspendedRuns(ctx, m, func(ctx context.Context) (jobs.Call, error) { return w.StartAnswering(ctx, stepTime) })
 		})
 	}
+}
+
+// remoteSignalLatency measures the time from the call of Signal to the start of the run's next step. DBOS's signals wait for no poll.
+func remoteSignalLatency(ctx context.Context, p openPeer, m *meter) error {
+	return withRemoteWorkflows(ctx, p.peer, sparsePolls, m, func(w jobs.RemoteWorkflows) error { return measureTimedRuns(ctx, w, m) })
+}
+
+func measureTimedRuns(ctx context.Context, engine jobs.RemoteWorkflows, m *meter) error {
+	waiting := make(chan jobs.TimedRun, m.jobs)
+	err := jobs.RunConcurrently(ctx, m.jobs, func(ctx context.Context) error {
+		run, err := engine.StartTimed(ctx)
+		waiting <- run
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var run jobs.TimedRun
+	signal := func(ctx context.Context) error {
+		run = <-waiting
+		return run.Signal(ctx)
+	}
+	stepStart := func() (time.Time, error) {
+		claimPause() // polls for the result would compete with the worker for the cores
+		return run.StepStart(ctx)
+	}
+	if err := m.measureLatency(ctx, claimPause, signal, stepStart); err != nil {
+		return err
+	}
+	return expectSuccessfulWorkflows(ctx, engine, m.jobs)
 }

@@ -9,8 +9,18 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// dbosPolls are the intervals at which DBOS polls its queue and the result of each workflow. Both default to a second.
-type dbosPolls struct{ queue, result time.Duration }
+// dbosPolls are the intervals of DBOS's background work.
+type dbosPolls struct {
+	queue, result time.Duration // between polls of the queue and of a workflow's result; both default to a second
+	notify        time.Duration // between the worker's notifications of events; 0 selects the default, 10 ms
+}
+
+var (
+	sparsePolls   = dbosPolls{queue: 50 * time.Millisecond, result: 20 * time.Millisecond}
+	frequentPolls = dbosPolls{queue: fastestPollInterval, result: fastestPollInterval}
+	// A request waits for no poll, but its reply waits for a notification. DBOS allows no interval below 1 ms.
+	requestPolls = dbosPolls{queue: sparsePolls.queue, result: sparsePolls.result, notify: time.Millisecond}
+)
 
 // dbosQueueClient enqueues workflows for another process, and polls for their results.
 type dbosQueueClient struct {
@@ -19,7 +29,7 @@ type dbosQueueClient struct {
 }
 
 // withDBOSQueue calls use with a client whose workflows a flow worker executes, on a fresh database.
-func withDBOSQueue(ctx context.Context, p peer, polls dbosPolls, m *meter, use func(jobs.Workflows) error) error {
+func withDBOSQueue(ctx context.Context, p peer, polls dbosPolls, m *meter, use func(jobs.RemoteWorkflows) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
@@ -33,7 +43,7 @@ func withDBOSQueue(ctx context.Context, p peer, polls dbosPolls, m *meter, use f
 	if _, err := dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(polls.queue)); err != nil {
 		return err
 	}
-	return withFlowWorkers(ctx, 1, p.name, uri, m, func() error { return use(d) })
+	return withFlowWorkers(ctx, 1, p.name, uri, m, func() error { return use(d) }, envNotifyInterval+"="+polls.notify.String())
 }
 
 func (d dbosQueueClient) RunWorkflow(context.Context) (int, error) {

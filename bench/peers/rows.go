@@ -75,9 +75,9 @@ func latencyRows(suffix string, local, remote jobCounts) []rowSpec {
 // noopGroups returns the rows of `make bench/peers`, in the order in which they run.
 func noopGroups() []rowGroup {
 	return []rowGroup{
-		rawWriteGroup(300),
+		rawWriteGroup(300, latencyJobs),
 		defaultGroup(),
-		{defaultSelector, nil, slices.Concat(concurrentFlowRows(), loneFlowRows(100), limitedRows(), remoteRows())},
+		{defaultSelector, nil, slices.Concat(concurrentFlowRows(), loneFlowRows(100, 21), fewCallerRows(), limitedRows(), remoteRows())},
 		equalGroup(4, 2_000, 200),
 		equalGroup(100, 5_000, 500),
 		tunedGroup(),
@@ -86,18 +86,30 @@ func noopGroups() []rowGroup {
 
 // memberGroups returns the rows of `make bench/peers SUITE=members`.
 func memberGroups() []rowGroup {
-	both := jobCounts{mongostore: latencyJobs, base: latencyJobs}
+	const n = 13 // samples of a latency row
+	const runs = 10
+	withDBOS := jobCounts{n, n, 0, n}
+	withRiver := jobCounts{n, n, n, 0}
 	return []rowGroup{
-		rawWriteGroup(50),
-		{defaultSelector, nil, loneFlowRows(20)},
-		{defaultSelector, &jobs.Settings{}, latencyRows("", both, both)},
+		rawWriteGroup(50, n),
+		{defaultSelector, nil, append(loneFlowRows(runs, n), []rowSpec{
+			{name: "flow/three", run: sleepingRow(3), jobs: jobCounts{24, 24, 0, 24}},
+			{name: "flow/child", run: childLatency, jobs: withDBOS, isLatency: true},
+			{name: "flow/remote/single", run: remoteWorkflowRow(1, frequentPolls), jobs: jobCounts{runs, runs, 0, runs}},
+			{name: "flow/remote/signal", run: remoteSignalLatency, jobs: withDBOS, isLatency: true},
+			{name: "flow/remote/ask", run: askRow(0), jobs: withDBOS, isLatency: true},
+		}...)},
+		{defaultSelector, &jobs.Settings{}, append(
+			latencyRows("", jobCounts{n, n, n, n}, withRiver),
+			rowSpec{name: "outbox/latency/remote", run: outboxLatency, jobs: withRiver, isLatency: true},
+		)},
 	}
 }
 
-func rawWriteGroup(writes int) rowGroup {
+func rawWriteGroup(busy, idle int) rowGroup {
 	return rowGroup{defaultSelector, nil, []rowSpec{
-		{name: "write/busy", run: rawWriteRow(noPause), jobs: jobCounts{mongostore: writes, river: writes}, isLatency: true},
-		{name: "write/idle", run: rawWriteRow(idlePause), jobs: jobCounts{mongostore: latencyJobs, river: latencyJobs}, isLatency: true},
+		{name: "write/busy", run: rawWriteRow(noPause), jobs: jobCounts{mongostore: busy, river: busy}, isLatency: true},
+		{name: "write/idle", run: rawWriteRow(idlePause), jobs: jobCounts{mongostore: idle, river: idle}, isLatency: true},
 	}}
 }
 
@@ -137,9 +149,14 @@ func concurrentFlowRows() []rowSpec {
 	return rows
 }
 
-func loneFlowRows(runs int) []rowSpec {
-	signal := rowSpec{name: "flow/signal", run: signalLatency, jobs: jobCounts{mongostore: 21, base: 21}, isLatency: true}
+func loneFlowRows(runs, signals int) []rowSpec {
+	signal := rowSpec{name: "flow/signal", run: signalLatency, jobs: bothRevisions(signals), isLatency: true}
 	return append(flowRows("flow/single", 1, jobCounts{runs, runs, 0, runs}), signal)
+}
+
+// fewCallerRows have too few callers for large batches.
+func fewCallerRows() []rowSpec {
+	return []rowSpec{{name: "flow/four", run: workflowRow(4, jobs.FlowSettings{}), jobs: jobCounts{400, 400, 0, 400}}}
 }
 
 // flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining, so both rows

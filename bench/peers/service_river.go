@@ -17,7 +17,12 @@ func (r *riverEngine) OpenJobService(context.Context) (jobs.Service, error) {
 }
 
 func (r *riverEngine) OpenOutboxService(context.Context) (jobs.Service, error) {
-	return jobs.Service{Submit: r.insertInTransaction, StartWorker: r.startReportingWorker, CountUnfinished: r.CountUnfinished}, nil
+	return jobs.Service{
+		Submit:           r.insertInTransaction,
+		SubmitWithNewKey: r.insertInTransaction, // river has no ordering keys
+		StartWorker:      r.startReportingWorker,
+		CountUnfinished:  r.CountUnfinished,
+	}, nil
 }
 
 func (r *riverEngine) insertMany(ctx context.Context, n int) error {

@@ -86,7 +86,7 @@ func (s sustainedPlan) measureLoad(ctx context.Context, service jobs.Service, m 
 }
 
 func (s sustainedPlan) runWorkflows(ctx context.Context, p openPeer, m *meter) error {
-	measure := func(engine jobs.Workflows) error {
+	measure := func(engine jobs.LocalWorkflows) error {
 		var finished atomic.Int64
 		one := func(ctx context.Context) error {
 			defer finished.Add(1)

@@ -1,5 +1,7 @@
 package main
 
+import "slices"
+
 // table lays out results in the terminal. Package pages has the tables of the docs.
 type table struct {
 	title   string
@@ -59,6 +61,7 @@ var noopTables = []table{
 		{result: "flow/concurrent/pipelined", label: "32 callers, pipelined, workflows/s"},
 		{result: "flow/concurrent/pipelined/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/concurrent/pipelined/commands", label: "… commands per workflow"},
+		{result: "flow/four", label: "four callers, workflows/s"},
 		{result: "flow/single", label: "one caller, workflows/s"},
 		{result: "flow/single/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/single/commands", label: "… commands per workflow"},
@@ -86,6 +89,8 @@ var noopTables = []table{
 		{result: "flow/single", label: "`flow`, one caller, workflows/s"},
 		{result: "flow/single/commands/nopolls", label: "… commands per workflow, without polls"},
 		{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
+		{result: "flow/four", label: "`flow`, four callers, workflows/s"},
+		{result: "flow/four/commands", label: "… commands per workflow"},
 		{result: "flow/concurrent", label: "`flow`, 32 callers, workflows/s"},
 		{result: "flow/concurrent/cpu", label: "… CPU per workflow, µs"},
 		{result: "flow/concurrent/cpu/client", label: "… client CPU per workflow, µs"},
@@ -125,13 +130,40 @@ var rawWriteLines = []line{
 	{result: "write/idle", label: "one raw write, after a pause, µs"},
 }
 
-var membersTable = table{"Three members", baseColumns, append(rawWriteLines, []line{
-	{result: "flow/single", label: "`flow`, one caller, workflows/s"},
-	{result: "flow/single/pipelined", label: "`flow`, one caller, pipelined, workflows/s"},
+var membersTables = []table{
+	{baseTitle, baseColumns, slices.Concat(withCommands(memberRateLines), memberFlowDelayLines, memberJobLines)},
+	{"Three members: workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}},
+		slices.Concat(memberRateLines, memberFlowDelayLines, memberJobLines[:1])},
+	{"Three members: raw writes and jobs", jobColumns[:2], slices.Concat(rawWriteLines, memberJobLines)},
+}
+
+var memberRateLines = []line{
+	{result: "flow/single", label: "one caller, workflows/s"},
+	{result: "flow/single/pipelined", label: "one caller, pipelined, workflows/s"},
+	{result: "flow/three", label: "three callers, steps of 0 to 20 ms, workflows/s"},
+	{result: "flow/remote/single", label: "one caller, another process, workflows/s"},
+}
+
+var memberFlowDelayLines = []line{
+	{result: "flow/child", label: "a parent with one child, µs"},
 	{result: "flow/signal", label: "`Signal` to result, µs"},
+	{result: "flow/remote/signal", label: "`Signal` to next step, another process, µs"},
+	{result: "flow/remote/ask", label: "`Ask`, another process, µs"},
+}
+
+var memberJobLines = []line{
 	{result: "latency/local", label: "enqueue to handler, same process, µs"},
 	{result: "latency/remote", label: "enqueue to handler, another process, µs"},
-}...)}
+	{result: "outbox/latency/remote", label: "outbox: publish to handler, another process, µs"},
+}
+
+// withCommands follows each rate of workflows with its commands.
+func withCommands(rates []line) (lines []line) {
+	for _, l := range rates {
+		lines = append(lines, l, line{result: l.result + "/commands", label: "… commands per workflow"})
+	}
+	return lines
+}
 
 var historyTable = table{"Long histories", baseColumns, []line{
 	{result: "history/children/one", label: "1,000 children, one worker: children/s"},

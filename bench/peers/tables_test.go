@@ -55,7 +55,7 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 		}
 	}
 	check(noopGroups(), noopTables...)
-	check(memberGroups(), membersTable)
+	check(memberGroups(), membersTables...)
 	check(historyGroups(), historyTable)
 	sustained := fullSustainedPlan.groups()
 	for _, r := range sustained[0].rows {

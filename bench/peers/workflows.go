@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
@@ -15,7 +14,7 @@ import (
 func workflowRow(callers int, settings jobs.FlowSettings) workloadFunc {
 	return func(ctx context.Context, p openPeer, m *meter) error {
 		if p.name == dbosName {
-			return withDBOSWorkflows(ctx, p.peer, func(w jobs.Workflows) error { return measureWorkflows(ctx, w, callers, m) })
+			return withDBOSWorkflows(ctx, p.peer, func(w jobs.LocalWorkflows) error { return measureWorkflows(ctx, w, callers, m) })
 		}
 		clientOptions := options.Client()
 		if callers == 1 { // monitoring costs CPU, which concurrent callers lack
@@ -91,6 +90,15 @@ func expectStoredWorkflows(ctx context.Context, engine jobs.Workflows, want int6
 	return err
 }
 
+// expectSuccessfulWorkflows ignores checkpoints, because the engines store signals and children differently.
+func expectSuccessfulWorkflows(ctx context.Context, engine jobs.Workflows, want int) error {
+	workflows, _, err := engine.CountStored(ctx)
+	if err == nil && workflows != int64(want) {
+		err = fmt.Errorf("the database has %d successful workflows, want %d", workflows, want)
+	}
+	return err
+}
+
 // signalLatency measures the time from the call of Signal to the return of Result, for runs that are suspended.
 func signalLatency(ctx context.Context, p openPeer, m *meter) error {
 	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
@@ -109,6 +117,5 @@ func measureSuspendedRuns(ctx context.Context, m *meter, start func(context.Cont
 	if err != nil {
 		return err
 	}
-	pause := func() { time.Sleep(30 * time.Millisecond) } // longer than an engine's minimum interval between claims
-	return m.measureLatency(ctx, pause, func(ctx context.Context) error { return (<-calls)(ctx) }, now)
+	return m.measureLatency(ctx, claimPause, func(ctx context.Context) error { return (<-calls)(ctx) }, now)
 }

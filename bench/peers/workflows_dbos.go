@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	"github.com/dbos-inc/dbos-transact-golang/dbos"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -16,19 +17,19 @@ type dbosWorkflows struct {
 }
 
 // withDBOSWorkflows calls use with a running engine on a fresh database.
-func withDBOSWorkflows(ctx context.Context, p peer, use func(jobs.Workflows) error) error {
+func withDBOSWorkflows(ctx context.Context, p peer, use func(jobs.LocalWorkflows) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
 	}
-	if err := dbos.Migrate(ctx, uri, dbos.WithMigrateLogger(discardLogger)); err != nil {
+	if err := migrateDBOS(ctx, uri); err != nil {
 		return err
 	}
-	return withRunningDBOS(ctx, uri, use)
+	return withRunningDBOS(ctx, uri, 0, use)
 }
 
-func withRunningDBOS(ctx context.Context, uri string, use func(jobs.Workflows) error) error {
-	running, err := (&dbosEngine{uri: uri}).newRuntime(ctx, func() {})
+func withRunningDBOS(ctx context.Context, uri string, notifyInterval time.Duration, use func(jobs.LocalWorkflows) error) error {
+	running, err := (&dbosEngine{uri: uri, notifyInterval: notifyInterval}).newRuntime(ctx, func() {})
 	if err != nil {
 		return err
 	}

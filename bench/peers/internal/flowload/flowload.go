@@ -31,6 +31,9 @@ type workflows struct {
 	fiveSteps, await, limited, child *flow.Workflow[jobs.Payload, int]
 	answer                           *flow.Workflow[time.Duration, int]
 	parent                           *flow.Workflow[family, int]
+	oneChild                         *flow.Workflow[jobs.Payload, int]
+	sleeping                         *flow.Workflow[[]time.Duration, int]
+	timed                            *flow.Workflow[jobs.Payload, time.Time]
 }
 
 const limitName = "jobs"
@@ -47,6 +50,9 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	w.fiveSteps, w.await = flow.Register(w.engine, "ship", w.runFiveSteps), flow.Register(w.engine, "await", awaitSignal)
 	w.limited, w.answer = flow.Register(w.engine, "limited", w.runLimitedStep), flow.Register(w.engine, "answer", answerForever)
 	w.parent, w.child = flow.Register(w.engine, "parent", w.runParent), flow.Register(w.engine, "child", runChild)
+	w.oneChild = flow.Register(w.engine, "one-child", w.runOneChild)
+	w.sleeping = flow.Register(w.engine, "sleeping", runSleepingSteps)
+	w.timed = flow.Register(w.engine, "timed", reportStepAfterSignal)
 	return w, w.engine.Setup(ctx)
 }
 

@@ -14,6 +14,8 @@ type Services interface {
 type Service struct {
 	// Submit stores one job.
 	Submit func(ctx context.Context) error
+	// SubmitWithNewKey is like Submit, with a new ordering key if the engine has keys. Only an outbox service has it.
+	SubmitWithNewKey func(ctx context.Context) error
 	// Fill stores n jobs as quickly as possible. An outbox service need not have it.
 	Fill func(ctx context.Context, n int) error
 	// StartWorker starts a worker that calls started and then finished for each job. Neither may block.

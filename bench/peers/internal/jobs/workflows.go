@@ -14,6 +14,42 @@ type Workflows interface {
 	Stop()
 }
 
+// LocalWorkflows is an engine that executes workflows in the caller's process.
+type LocalWorkflows interface {
+	Workflows
+	// RunSleeping is like RunWorkflow, with a SleepingStep for each duration.
+	RunSleeping(ctx context.Context, stepTimes []time.Duration) (int, error)
+	// RunWithChild is like RunWorkflow, for a parent that returns the result of one child of one step.
+	RunWithChild(ctx context.Context) (int, error)
+}
+
+// RemoteWorkflows is a client of workflows that another process can execute.
+type RemoteWorkflows interface {
+	Workflows
+	// StartTimed starts a run and returns when the run waits for a signal.
+	StartTimed(ctx context.Context) (TimedRun, error)
+	// StartAnswering starts a run and returns when the run waits for a request. If stepTime is positive, a step of that
+	// duration follows each reply. The function ask sends a request and waits for its reply.
+	StartAnswering(ctx context.Context, stepTime time.Duration) (ask Call, err error)
+}
+
+// TimedRun is a run that waits for a signal, and then returns the result of the step ReadClock.
+type TimedRun struct {
+	Signal    Call
+	StepStart func(context.Context) (time.Time, error) // waits for the run's result
+}
+
+// ReadClock is a step that returns the time at which it began.
+func ReadClock(context.Context) (time.Time, error) { return time.Now(), nil }
+
+// SleepingStep returns a step that takes the given time.
+func SleepingStep(stepTime time.Duration) Step {
+	return func(context.Context) (Payload, error) {
+		time.Sleep(stepTime)
+		return SamplePayload, nil
+	}
+}
+
 // LimitedQueue holds workflows of one step, of which at most LimitedConcurrency execute at once.
 type LimitedQueue interface {
 	EnqueueLimited(ctx context.Context) error
@@ -41,14 +77,12 @@ type Call = func(context.Context) error
 
 // Flow is package flow of any revision. Until Launch is called, it only starts runs and waits for them, as a web server does.
 type Flow interface {
-	Workflows
+	LocalWorkflows
+	RemoteWorkflows
 	LimitedQueue
 	// StartWaiting starts a run and returns when the run is suspended in WaitForSignal. The function finish sends the
 	// signal and waits for the run's result.
 	StartWaiting(ctx context.Context) (finish Call, err error)
-	// StartAnswering starts a run and returns when the run is suspended in Answer. If stepTime is positive, a step of that
-	// duration follows each Answer. The function ask sends a request and waits for its reply.
-	StartAnswering(ctx context.Context, stepTime time.Duration) (ask Call, err error)
 	// RunChildren starts a run with a Map of n children of one step, and waits for its result.
 	RunChildren(ctx context.Context, n int) error
 	// StartParent is like RunChildren, but returns when the run is suspended and waits for a further child. The function

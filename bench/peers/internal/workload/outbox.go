@@ -31,8 +31,12 @@ func (o *engine) openBus(ctx context.Context, handled func()) (*outbox.Store, *o
 
 // publishEvent uses no key, because river's jobs are not ordered either.
 func publishEvent(ctx context.Context, store *outbox.Store, bus *outbox.Bus) error {
+	return publishWithKey(ctx, store, bus, "")
+}
+
+func publishWithKey(ctx context.Context, store *outbox.Store, bus *outbox.Bus, key string) error {
 	return store.Transaction(ctx, func(ctx context.Context) error {
-		return bus.Publish(ctx, outbox.PublishOptions{}, event{jobs.SamplePayload})
+		return bus.Publish(ctx, outbox.PublishOptions{Key: key}, event{jobs.SamplePayload})
 	})
 }
 

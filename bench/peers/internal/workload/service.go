@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"crypto/rand"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
@@ -26,8 +27,9 @@ func (o *engine) OpenJobService(context.Context) (jobs.Service, error) {
 func (o *engine) OpenOutboxService(ctx context.Context) (jobs.Service, error) {
 	store, bus, err := o.openBus(ctx, func() {})
 	return jobs.Service{
-		Submit:      func(ctx context.Context) error { return publishEvent(ctx, store, bus) },
-		StartWorker: o.startBus,
+		Submit:           func(ctx context.Context) error { return publishEvent(ctx, store, bus) },
+		SubmitWithNewKey: func(ctx context.Context) error { return publishWithKey(ctx, store, bus, rand.Text()) },
+		StartWorker:      o.startBus,
 		CountUnfinished: func(ctx context.Context) (int, error) {
 			stats, err := store.Stats(ctx)
 			return int(stats.Pending + stats.Waiting + stats.Processing + stats.Dead), err
