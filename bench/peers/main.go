@@ -2,7 +2,7 @@
 // See ../README.md.
 //
 //	peers           measure the rows with no-op handlers
-//	peers members   measure some of those rows on three members that are 1 ms apart
+//	peers members   measure workflows and latencies on three members with a round trip of 5 ms
 //	peers history   measure runs with many children or requests
 //	peers slow      measure the rows with slow handlers
 //	peers sustained measure minutes of full load, and a large backlog

@@ -7,10 +7,12 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
-// memberDelay is added to each message between two members, so a round trip takes twice as long.
-const memberDelay = time.Millisecond
+const (
+	memberRoundTrip = 5 * time.Millisecond
+	memberDelay     = memberRoundTrip / 2 // added to each message between two members
+)
 
-// runMembers measures lone workflows and latencies on a replica set of three members that are memberDelay apart.
+// runMembers measures workflows and latencies on MongoDB and PostgreSQL, each with three members that are memberRoundTrip apart.
 func runMembers(ctx context.Context) error {
 	set := &delayedSet{}
 	defer set.stop()
@@ -23,8 +25,27 @@ func runMembers(ctx context.Context) error {
 		return err
 	}
 	defer primary.close()
-	results, err := measureNoop(ctx, memberGroups(), mongostorePeers(primary))
+	postgres := &delayedPostgres{}
+	defer postgres.stop()
+	if err := postgres.start(ctx); err != nil {
+		return err
+	}
+	return measureMembers(ctx, primary, postgres)
+}
+
+func measureMembers(ctx context.Context, mongo *mongoServer, postgres *delayedPostgres) error {
+	if err := checkReplicatedWrites(ctx, "MongoDB", mongo); err != nil {
+		return err
+	}
+	if err := checkReplicatedWrites(ctx, "PostgreSQL", postgres.primary); err != nil {
+		return err
+	}
+	peers := append(mongostorePeers(mongo), peer{riverName, postgres.primary}, peer{dbosName, postgres.primary})
+	results, err := measureNoop(ctx, memberGroups(), peers)
 	if err != nil {
+		return err
+	}
+	if err := postgres.checkQuorum(ctx); err != nil { // a lost standby would have left more CPU to the others
 		return err
 	}
 	results.print(membersTables...)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -33,7 +34,14 @@ var postgresSettings = []string{
 	"fsync=on", "synchronous_commit=on", "shared_buffers=1GB", "max_wal_size=4GB", "max_connections=200",
 }
 
-func startPostgres(ctx context.Context) (*postgresServer, error) {
+// startPostgres starts an empty server, with settings in addition to postgresSettings.
+func startPostgres(ctx context.Context, settings ...string) (*postgresServer, error) {
+	initdb := []string{"initdb", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-instructions"}
+	return startPostgresFrom(ctx, initdb, settings)
+}
+
+// startPostgresFrom starts a server on the data directory that the command line create fills.
+func startPostgresFrom(ctx context.Context, create, settings []string) (*postgresServer, error) {
 	binaries, err := findPostgres(ctx)
 	if err != nil {
 		return nil, err
@@ -42,30 +50,30 @@ func startPostgres(ctx context.Context) (*postgresServer, error) {
 	if p.dir, err = os.MkdirTemp("", "mongostore-postgres-"); err != nil {
 		return nil, err
 	}
-	if err := p.start(ctx, binaries); err != nil {
+	if err := p.start(ctx, binaries, create, settings); err != nil {
 		p.stop()
 		return nil, fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	return p, nil
 }
 
-func (p *postgresServer) start(ctx context.Context, binaries string) error {
+func (p *postgresServer) start(ctx context.Context, binaries string, create, settings []string) error {
 	attributes, err := prepareServerUser(p.dir)
 	if err != nil {
 		return err
 	}
-	data := filepath.Join(p.dir, "data")
 	command := func(name string, args ...string) *exec.Cmd {
-		cmd := exec.Command(filepath.Join(binaries, name), args...)
-		cmd.Dir, cmd.SysProcAttr = p.dir, attributes
+		cmd := exec.Command(filepath.Join(binaries, name), append([]string{"-D", filepath.Join(p.dir, "data")}, args...)...)
+		cmd.Dir = p.dir
+		cmd.SysProcAttr = attributes
 		return cmd
 	}
-	out, err := command("initdb", "-D", data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-instructions").CombinedOutput()
+	out, err := command(create[0], create[1:]...).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("initdb: %w: %s", err, lastLine(out))
+		return fmt.Errorf("%s: %w: %s", create[0], err, lastLine(out))
 	}
-	args := []string{"-D", data, "-k", p.dir, "-h", "127.0.0.1", "-p", strconv.Itoa(p.port)}
-	for _, setting := range postgresSettings {
+	args := []string{"-k", p.dir, "-h", "127.0.0.1", "-p", strconv.Itoa(p.port)}
+	for _, setting := range slices.Concat(postgresSettings, settings) {
 		args = append(args, "-c", setting)
 	}
 	log, err := os.Create(filepath.Join(p.dir, "log"))
@@ -102,8 +110,10 @@ func lastLine(text []byte) string {
 	return lines[len(lines)-1]
 }
 
+func (p *postgresServer) addr() string { return "127.0.0.1:" + strconv.Itoa(p.port) }
+
 func (p *postgresServer) uri(database string) string {
-	return fmt.Sprintf("postgres://postgres@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
+	return fmt.Sprintf("postgres://postgres@%s/%s?sslmode=disable", p.addr(), database)
 }
 
 // stop shuts the server down and removes its directory.
