@@ -172,3 +172,15 @@ func TestSustainedTablesShowTheRowsThatWereMeasured(t *testing.T) {
 	assert.Equal(t, "Not measured.\n", sustainedTables[1].formatMeasured(r))
 	assert.Empty(t, r.missing)
 }
+
+func TestMembersRowsStayApartFromThoseOfOneMember(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	write(t, root, ownResultsFile, `[]`)
+	write(t, root, peerResultsFile, `{"rows": [{"name": "flow/single", "medians": {"mongostore": 130}}],
+		"members": {"rows": [{"name": "flow/single", "medians": {"mongostore": 12, "DBOS": 20}}]}}`)
+	r, err := readResults(root)
+	require.NoError(t, err)
+	assert.Equal(t, map[string]float64{mongostore: 130}, r.find("flow/single").values)
+	assert.Equal(t, map[string]float64{mongostore: 12, dbos: 20}, r.find("members/flow/single").values)
+}

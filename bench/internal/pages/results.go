@@ -11,12 +11,14 @@ import (
 
 // The series of a row. The first three are the peers' names in their results file.
 const (
-	mongostore   = "mongostore"
-	river        = "river"
-	dbos         = "DBOS"
-	baseline     = "baseline"
-	threeMembers = "three members" // mongostore in `make bench/peers SUITE=members`
+	mongostore = "mongostore"
+	river      = "river"
+	dbos       = "DBOS"
+	baseline   = "baseline"
 )
+
+// membersPrefix precedes the names of the rows of `make bench/peers SUITE=members`, because other suites have the same names.
+const membersPrefix = "members/"
 
 // row is a row of either results file.
 type row struct {
@@ -92,13 +94,13 @@ func readResults(root string) (*results, error) {
 	}
 	r := &results{rows: map[string]row{}}
 	r.addOwn(own)
-	r.addPeers(peers.peerSection)
-	r.addPeers(peers.Limited)
-	r.addPeers(peers.History)
-	r.addMembers(peers.Members)
+	r.addPeers("", peers.peerSection)
+	r.addPeers("", peers.Limited)
+	r.addPeers("", peers.History)
+	r.addPeers(membersPrefix, peers.Members)
 	r.addSlow(peers.Slow)
 	for _, section := range peers.Sustained {
-		r.addPeers(section)
+		r.addPeers("", section)
 	}
 	return r, nil
 }
@@ -117,24 +119,13 @@ func (r *results) addOwn(rows []ownRow) {
 
 func (s peerSection) environment() environment { return environment{s.Cores, s.Versions} }
 
-func (r *results) addPeers(s peerSection) {
+func (r *results) addPeers(prefix string, s peerSection) {
 	for _, p := range s.Rows {
 		ratios := map[string]float64{}
 		for peer, ratio := range p.Ratios {
 			ratios[peer] = ratio.Median
 		}
-		r.rows[p.Name] = row{unit: p.Unit, values: p.Medians, ratios: ratios, environments: []environment{s.environment()}}
-	}
-}
-
-// addMembers adds a series to the rows that addPeers has added.
-func (r *results) addMembers(s peerSection) {
-	for _, p := range s.Rows {
-		if found := r.rows[p.Name]; found.values != nil {
-			found.values[threeMembers] = p.Medians[mongostore]
-			found.environments = append(found.environments, s.environment())
-			r.rows[p.Name] = found
-		}
+		r.rows[prefix+p.Name] = row{unit: p.Unit, values: p.Medians, ratios: ratios, environments: []environment{s.environment()}}
 	}
 }
 

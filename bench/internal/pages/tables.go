@@ -95,16 +95,26 @@ var tables = []table{
 		{"outbox/publish", "events published per second"},
 		{"outbox/drain", "events handled per second"},
 	}},
-	{"write", []column{{mongostore, "MongoDB, one member"}, {threeMembers, "three members"}, {river, "PostgreSQL"}}, false, []line{
+	{"write", []column{{mongostore, "MongoDB"}, {river, "PostgreSQL"}}, false, []line{
 		{"write/busy", "one write, back to back"},
 		{"write/idle", "one write after a pause"},
 	}},
-	{"members", []column{{mongostore, "one member"}, {threeMembers, "three members"}}, false, []line{
-		{"flow/single", "workflows per second, one at a time"},
-		{"flow/single/pipelined", "the same, pipelined"},
-		{"flow/signal", "`Signal` to a waiting run's result"},
-		{"latency/local", localLabel},
-		{"latency/remote", remoteLabel},
+	{"members", []column{{mongostore, "`flow`"}, {dbos, dbos}}, true, []line{
+		{"members/flow/single", "workflows per second, one at a time"},
+		{"members/flow/single/pipelined", "the same, pipelined"},
+		{"members/flow/three", "workflows per second, three at a time, steps of 0 to 20 ms"},
+		{"members/flow/child", "a parent with one child of one step"},
+		{"members/flow/signal", "`Signal` to a waiting run's result"},
+		{"members/flow/remote/single", "separate worker: workflows per second, one at a time"},
+		{"members/flow/remote/signal", "separate worker: `Signal` to the run's next step"},
+		{"members/flow/remote/ask", "separate worker: `Ask`"},
+	}},
+	{"members-jobs", riverColumns, true, []line{
+		{"members/write/busy", "one raw write, back to back"},
+		{"members/write/idle", "one raw write after a pause"},
+		{"members/latency/local", localLabel},
+		{"members/latency/remote", remoteLabel},
+		{"members/outbox/latency/remote", "from publishing an event to its handler, another process"},
 	}},
 	{"calls", []column{{mongostore, mongostore}, {baseline, "baseline"}}, true, []line{
 		{"commit/latency/plain", "snapshot-only commit"},
