@@ -59,8 +59,8 @@ type Config struct {
 	ReadOnly bool
 
 	// PrefersLargeBatches suits callers that each send a series of requests: once they share a command, their next
-	// requests arrive together too. If it is set, only a full batch may start while another command is in flight, and
-	// the Group keeps batching until several requests in a row have arrived alone.
+	// requests arrive together too. If it is set, the Group sends one command at a time under load or on a fast server,
+	// and keeps batching until several requests in a row have arrived alone.
 	PrefersLargeBatches bool
 
 	// MaxInFlight is how many commands may be in flight before further requests are queued. More commands
@@ -115,7 +115,8 @@ func New[Request, Value any](sender Sender[Request, Value], cfg Config) *Group[R
 	}
 	limits := load{burstMemory: 1, maxInFlight: cmp.Or(cfg.MaxInFlight, max(4, 2*runtime.GOMAXPROCS(0))), minSlotTimeout: cmp.Or(cfg.SlotTimeout, 100*time.Millisecond)}
 	if cfg.PrefersLargeBatches {
-		limits.oneAtATime, limits.burstMemory = true, 8
+		limits.prefersLargeBatches = true
+		limits.burstMemory = 8
 	}
 	return &Group[Request, Value]{cfg: cfg, sender: sender, probeSlots: make(chan struct{}, maxProbesInFlight), load: limits}
 }

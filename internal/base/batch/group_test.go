@@ -204,6 +204,7 @@ func TestGroupThatPrefersLargeBatchesStartsOnlyFullOnesConcurrently(t *testing.T
 	synctest.Test(t, func(t *testing.T) {
 		f := newGroupFixture(t, 0)
 		f.Group = New(f.echoSender, Config{WithTimeout: context.WithCancel, PrefersLargeBatches: true})
+		f.answer(f.call(1)...) // shows that the server is fast
 		first := f.call(10)
 		require.Equal(t, []int{1}, sizes(first))
 		shared := f.answer(first...)
@@ -217,5 +218,29 @@ func TestGroupThatPrefersLargeBatchesStartsOnlyFullOnesConcurrently(t *testing.T
 		lone := f.call(1) // the fake clock stands still, so no timer sends it
 		require.Equal(t, []int{1}, sizes(lone))
 		f.answer(lone...)
+	})
+}
+
+func TestGroupThatPrefersLargeBatchesLetsAFewCallersOfASlowServerOverlap(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newGroupFixture(t, 0)
+		f.Group = New(f.echoSender, Config{WithTimeout: context.WithCancel, PrefersLargeBatches: true})
+		answerSlowly := func(commands []sentCommand) []sentCommand {
+			time.Sleep(maxFastLatency)
+			return f.answer(commands...)
+		}
+		few := f.call(10)
+		require.Equal(t, []int{1, 1, 1, 1}, sizes(few))
+		many := answerSlowly(few)
+		require.Equal(t, []int{6}, sizes(many))
+		require.Empty(t, f.call(3), "after a large batch, one command is sent at a time")
+		answerSlowly(answerSlowly(many))
+		for range serialCommandCount - 1 {
+			answerSlowly(f.call(1))
+		}
+		few = f.call(3)
+		require.Equal(t, []int{1, 1, 1}, sizes(few), "the load is low again")
+		f.answer(few...)
 	})
 }

@@ -15,17 +15,26 @@ const minShareOfLoad = 4
 // raise the latency too. Without this limit, they could make the Group wait ever longer before it notices a blocked batch.
 const maxTimeoutGrowth = 10
 
+// A Group that prefers large batches sends one command at a time while that saves much work or costs little time. That is so for
+// serialCommandCount commands after a batch of more than minShareOfLoad requests, or after a reply within maxFastLatency. Otherwise a
+// few callers would wait for each other's writes, each of which takes a round trip between the members of a replica set.
+const (
+	serialCommandCount = 8
+	maxFastLatency     = 3 * time.Millisecond
+)
+
 // load tracks a Group's commands in flight, and decides whether another may start. The Group's mutex guards it.
 type load struct {
-	maxInFlight    int
-	minSlotTimeout time.Duration
-	oneAtATime     bool // only a full batch may start while a command is in flight
-	burstMemory    int  // how many single requests in a row show that the load is low again
+	maxInFlight         int
+	minSlotTimeout      time.Duration
+	prefersLargeBatches bool
+	burstMemory         int // how many single requests in a row show that the load is low again
 
 	inFlight       []*command       // commands that started less than slotTimeout ago, oldest first
 	unanswered     int              // commands that have not returned, however old they are
 	silentSince    time.Time        // when the server last replied, or the first unanswered command started if later
 	expectedBursts int              // while positive, as after a batch, a new request is queued because more are likely
+	serialCommands int              // while positive, only a full batch may start beside a command in flight, if prefersLargeBatches is set
 	latencies      [5]time.Duration // latencies of the latest commands, newest first
 	medianLatency  time.Duration
 }
@@ -58,7 +67,8 @@ func (l *load) mayStart(n int) bool {
 	for _, c := range l.inFlight {
 		requests += c.requests
 	}
-	hasFairShare := n*minShareOfLoad > requests && (!l.oneAtATime || requests == 0)
+	isOneAtATime := l.prefersLargeBatches && l.serialCommands > 0
+	hasFairShare := n*minShareOfLoad > requests && (!isOneAtATime || requests == 0)
 	return len(l.inFlight) < l.maxInFlight && (hasFairShare || n >= maxBatchSize)
 }
 
@@ -83,6 +93,10 @@ func (l *load) start(requests int) *command {
 	if requests > 1 {
 		l.expectedBursts = l.burstMemory
 	}
+	l.serialCommands = max(l.serialCommands-1, 0)
+	if requests > minShareOfLoad {
+		l.serialCommands = serialCommandCount
+	}
 	if l.unanswered++; l.unanswered == 1 {
 		l.silentSince = c.startedAt
 	}
@@ -97,6 +111,9 @@ func (l *load) finish(c *command) {
 		sorted := l.latencies
 		slices.Sort(sorted[:])
 		l.medianLatency = sorted[len(sorted)/2]
+		if l.latencies[0] < maxFastLatency {
+			l.serialCommands = serialCommandCount
+		}
 	}
 	l.freeSlot(c)
 }
