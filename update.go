@@ -49,9 +49,10 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	}
 	once := mongo.SessionFromContext(ctx) != nil
 	var afterUnknownOutcome bool
-	for {
+	// The first retry need not wait, because the failed commit has waited until the winner was visible.
+	for delay := time.Duration(0); ; delay = randomRetryDelay() {
 		res, again, err := s.updateOnce(ctx, id, exe, opts, fn, afterUnknownOutcome)
-		if !again || once || ctx.Err() != nil || !wait.For(ctx, randomRetryDelay()) {
+		if !again || once || ctx.Err() != nil || !wait.For(ctx, delay) {
 			return res, err
 		}
 		afterUnknownOutcome = errors.Is(err, ErrUnknownOutcome) // once it is true, every later commit's error matches too

@@ -72,7 +72,8 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	r := sent
 	if err == nil && sent.mayYetAnswer(name, key) {
 		load := func() (*run, error) { return e.loadShared(ctx, id) }
-		r, err = e.await(ctx, w, time.Now(), load, func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) })
+		isOver := func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) }
+		r, err = e.await(ctx, w, time.Now(), earlyReplyPollInterval, load, isOver)
 	}
 	if err != nil {
 		return err

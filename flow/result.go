@@ -61,5 +61,5 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 		r := new(run)
 		return r, h.engine.runs.Load(ctx, h.id, r)
 	}
-	return h.engine.await(ctx, w, h.createdAt, load, isOver)
+	return h.engine.await(ctx, w, h.createdAt, earlyResultPollInterval, load, isOver)
 }

@@ -60,21 +60,22 @@ const (
 	minResultPollInterval = 20 * time.Millisecond
 	maxResultPollInterval = time.Second
 
-	// A worker in another process often responds within earlyPollPeriod of Start or Ask, but never within minResponseTime.
-	minResponseTime         = 8 * time.Millisecond
+	// A worker in another process often responds within earlyPollPeriod of Start or Ask, but hardly within two early intervals.
+	// The intervals are multiplied by the number of awaited runs, so that a busy engine polls no more often.
 	earlyPollPeriod         = 50 * time.Millisecond
-	earlyPollIntervalPerRun = 4 * time.Millisecond // multiplied by the number of awaited runs, so that a busy engine polls no more often
+	earlyResultPollInterval = 4 * time.Millisecond
+	earlyReplyPollInterval  = 2 * time.Millisecond // a reply needs fewer writes than a run
 )
 
 // await returns the first version of w's run for which isOver reports true. writtenAt is when this engine stored the run or the request.
 func (e *Engine) await(
-	ctx context.Context, w *runWaiter, writtenAt time.Time, load func() (*run, error), isOver func(*run) bool,
+	ctx context.Context, w *runWaiter, writtenAt time.Time, earlyInterval time.Duration, load func() (*run, error), isOver func(*run) bool,
 ) (*run, error) {
 	began, poll := time.Now(), time.NewTimer(0)
 	nextPollAfter := func(now time.Time) time.Time {
-		return nextPollTime(now, now.Sub(began), shortestPollInterval(now.Sub(writtenAt), e.waiters.countRuns()))
+		return nextPollTime(now, now.Sub(began), shortestPollInterval(now.Sub(writtenAt), earlyInterval, e.waiters.countRuns()))
 	}
-	if earliest := writtenAt.Add(minResponseTime); earliest.After(began) {
+	if earliest := writtenAt.Add(2 * earlyInterval); earliest.After(began) {
 		poll.Reset(time.Until(nextPollAfter(earliest)))
 	}
 	defer poll.Stop()
@@ -107,9 +108,9 @@ func (e *Engine) await(
 	}
 }
 
-func shortestPollInterval(sinceWrite time.Duration, awaitedRuns int) time.Duration {
+func shortestPollInterval(sinceWrite, earlyInterval time.Duration, awaitedRuns int) time.Duration {
 	if sinceWrite < earlyPollPeriod {
-		return min(time.Duration(awaitedRuns)*earlyPollIntervalPerRun, minResultPollInterval)
+		return min(time.Duration(awaitedRuns)*earlyInterval, minResultPollInterval)
 	}
 	return minResultPollInterval
 }

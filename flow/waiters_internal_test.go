@@ -21,7 +21,9 @@ func TestWaitersPollAtTheSameInstants(t *testing.T) {
 
 func TestOnlyAQuietEnginePollsOftenAndOnlyAfterItsWrite(t *testing.T) {
 	t.Parallel()
-	require.Equal(t, 4*time.Millisecond, shortestPollInterval(10*time.Millisecond, 1))
-	require.Equal(t, 20*time.Millisecond, shortestPollInterval(10*time.Millisecond, 32))
-	require.Equal(t, 20*time.Millisecond, shortestPollInterval(50*time.Millisecond, 1))
+	require.Equal(t, 4*time.Millisecond, shortestPollInterval(10*time.Millisecond, earlyResultPollInterval, 1))
+	require.Equal(t, 20*time.Millisecond, shortestPollInterval(10*time.Millisecond, earlyResultPollInterval, 32))
+	require.Equal(t, 20*time.Millisecond, shortestPollInterval(50*time.Millisecond, earlyResultPollInterval, 1))
+	require.Equal(t, 2*time.Millisecond, shortestPollInterval(10*time.Millisecond, earlyReplyPollInterval, 1))
+	require.Equal(t, 20*time.Millisecond, shortestPollInterval(10*time.Millisecond, earlyReplyPollInterval, 32))
 }
