@@ -44,7 +44,7 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 }
 
 // pollExecutionDocs is like findExecutionDocs, but does not wait for an unavailable shard. If partial is true, docs
-// lacks that shard's documents.
+// lacks that shard's documents. Behind a router, it ignores q.IsLocal.
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -52,6 +52,7 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	if err != nil {
 		return nil, false, err
 	}
+	q.IsLocal = q.IsLocal && !routing.IsSharded()
 	return routing.Poll(ctx, sharding.Poll{
 		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level,
 		Filter: q.Filter, Fields: q.Fields, Sort: q.Sort, Hint: q.Hint, Skip: q.Skip, Limit: q.Limit,

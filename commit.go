@@ -111,6 +111,7 @@ func (s *Store) prepareAndApplyCommit(ctx context.Context, h *Header, contents *
 		case inTransaction:
 			err = s.applyCommitInTransaction(ctx, h, a)
 		default:
+			defer s.notifyDuringCommit(a)()
 			err = s.applyCommitAndHandOver(ctx, h, a)
 		}
 		return a, err

@@ -401,6 +401,16 @@ const (
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
+// notifyDuringCommit lets a relay of another process send its claim while the commit waits for a majority. Call stop when the
+// commit has returned. Behind a router it does nothing, because claims there find only durable commits; see findDueExecutions.
+func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
+	due, hasEntries := s.documentRules.DueAt(&a.Commit)
+	if !hasEntries || due > a.Now || len(s.relays.all()) > 0 || s.isSharded() {
+		return func() {}
+	}
+	return s.notifier.NotifyDuringWrite(due)
+}
+
 // wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a relay in this process was
 // woken immediately. Relays cannot see the entries of a transaction until it commits. If the caller has started the transaction with the
 // driver, that time is unknown, so the wakeup is delayed a little.

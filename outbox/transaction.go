@@ -193,6 +193,7 @@ func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Con
 	}
 	// A long transaction needs longer to commit, and the server aborts a commit that times out.
 	txn.commitTimeout = max(txn.commitTimeout, minCommitTimeout, min(time.Since(began), maxFirstCommitTimeout))
+	defer txn.store.notifyDuringCommit(txn.earliestAppendedDueAt)()
 	commitBegan := time.Now()
 	err = txn.commit(ctx)
 	txn.store.pool.RecordCommit(time.Since(commitBegan))

@@ -95,6 +95,24 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	}
 }
 
+// notifyDuringCommit lets a handler of another process send its claim while a transaction waits for a majority. due is the earliest
+// due time of the transaction's deliveries, or zero if it has none. Call stop when the commit has returned.
+//
+// Behind a router it does nothing, because a claim there skips a delivery until all shards have committed its transaction.
+func (s *Store) notifyDuringCommit(due time.Time) (stop func()) {
+	if due.IsZero() || due.After(s.now()) || s.runsAHandler() || s.routing().IsSharded() {
+		return func() {}
+	}
+	return s.notifier.NotifyDuringWrite(unixSeconds(due))
+}
+
+func (s *Store) runsAHandler() bool {
+	for range s.runningSubscriptions.Range {
+		return true
+	}
+	return false
+}
+
 // setUpNotifier creates the notification collection. It only logs a failure, because the bus can poll.
 func (s *Store) setUpNotifier(ctx context.Context) {
 	ctx, cancel := s.withOpTimeout(ctx)

@@ -47,6 +47,15 @@ func TestMixedVersionsLatestRelease(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
 	testMixedVersions(t, b, latestRelease)
+	programs := map[string]string{"old": b.program(t, latestRelease, peerPackage), "new": b.program(t, workingTree, peerPackage)}
+	t.Run("OldWorker", func(t *testing.T) {
+		t.Parallel()
+		testSeparateWorker(t, programs, "new", "old")
+	})
+	t.Run("OldCommitter", func(t *testing.T) {
+		t.Parallel()
+		testSeparateWorker(t, programs, "old", "new")
+	})
 }
 
 func TestMixedVersionsEarlierRelease(t *testing.T) {

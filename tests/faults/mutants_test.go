@@ -34,6 +34,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"a read joins a command in flight", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"a batched insert hides a duplicate ID", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"writes use w:1 without the journal", "tests/faults", "TestUnreplicatedWritesAreRolledBack"},
+	{"a claim does not wait for a majority", "tests/faults", "TestNothingRunsForAnUndoneCommit"},
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},
@@ -100,7 +101,7 @@ type mutantRecord struct {
 }
 
 // caught matches test failures that indicate a bug in a store rather than a problem with the machine.
-var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked`)
+var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked|` + calledTooEarly)
 
 // failedAssertion replaces caught for the deterministic tests of package flow and of handovers. It matches a failed
 // comparison, but not the unexpected error or the timeout that a problem with the machine would cause.

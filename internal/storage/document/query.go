@@ -18,7 +18,7 @@ type Query struct {
 	Skip   int
 	Limit  int // 0 means no limit
 
-	IsLocal bool // use the read concern local, with which a new primary cannot miss an acknowledged write; not for polls
+	IsLocal bool // use the read concern local, with which a new primary cannot miss an acknowledged write
 }
 
 // WithFields returns q with another projection, or unchanged if fields is nil.

@@ -23,7 +23,7 @@ const (
 	sendsBeforeBackoff = 8 // a shorter burst is not sustained load
 )
 
-// sendPacer decides when a Notifier may send. Only sendLoop uses it.
+// sendPacer decides when a Notifier may send. While sendLoop is running, nothing else uses it.
 type sendPacer struct {
 	nextSendAt time.Time
 	busySends  int           // consecutive sends that followed nextSendAt within quietWakeInterval
@@ -45,11 +45,15 @@ func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) 
 
 // endSend records that a send ended at now. A failed send cancels the quiet period, because no listener has received the
 // announcement, and so none would wake its subscribers during the silence.
-func (p *sendPacer) endSend(now time.Time, err error) {
+func (p *sendPacer) endSend(now time.Time, calls int, err error) {
 	if err != nil {
 		p.busySends, p.quiet = 0, 0
 	}
-	p.nextSendAt = now.Add(max(p.quiet, minSendInterval))
+	pause := busySendInterval
+	if calls == 1 && err == nil { // a long pause would combine nothing, and only delay a lone caller's next work
+		pause = idleSendInterval
+	}
+	p.nextSendAt = now.Add(max(p.quiet, pause))
 }
 
 // isSharded reports whether notifications go through a router. Only sendLoop calls it.
@@ -70,10 +74,14 @@ func announcedQuietPeriod(notification bson.Raw) time.Duration {
 	return time.Duration(min(max(ms, 0), maxQuietPeriod.Milliseconds())) * time.Millisecond
 }
 
-// pauseBetweenReads waits before the next read of the collection. In a quiet period it wakes the subscribers.
-func (n *Notifier) pauseBetweenReads(ctx context.Context, quiet time.Duration) {
-	if quiet == 0 {
-		wait.For(ctx, minCursorReadInterval)
+// pauseBetweenReads waits after a read of count notifications. In a quiet period it wakes the subscribers.
+func (n *Notifier) pauseBetweenReads(ctx context.Context, count int, quiet time.Duration) {
+	switch {
+	case quiet > 0:
+	case count > 1:
+		wait.For(ctx, busyReadInterval)
+	default:
+		wait.For(ctx, idleReadInterval)
 	}
 	for end := time.Now().Add(quiet); time.Now().Before(end) && wait.For(ctx, quietWakeInterval); {
 		n.notifySubscribers(0)

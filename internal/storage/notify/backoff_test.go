@@ -17,7 +17,7 @@ func sendRepeatedly(p *sendPacer, n int, delay time.Duration, sharded bool) (qui
 	for range n {
 		now := p.nextSendAt.Add(delay)
 		quiet = append(quiet, p.beginSend(now, 10, func() bool { return sharded }).Milliseconds())
-		p.endSend(now, nil)
+		p.endSend(now, 10, nil)
 	}
 	return quiet
 }
@@ -38,8 +38,8 @@ func TestSenderBacksOffOnlyUnderSustainedLoadBehindARouter(t *testing.T) {
 
 	sendRepeatedly(&p, 20, 0, true)
 	now := p.nextSendAt
-	p.endSend(now, errors.New("lost"))
-	require.Equal(t, minSendInterval, p.nextSendAt.Sub(now), "no listener knows of the quiet period")
+	p.endSend(now, 10, errors.New("lost"))
+	require.Equal(t, busySendInterval, p.nextSendAt.Sub(now), "no listener knows of the quiet period")
 }
 
 func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
@@ -51,8 +51,42 @@ func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			wakeups := 0
 			n := &Notifier{subscribers: map[*subscriber]bool{{func(float64) { wakeups++ }}: true}}
-			n.pauseBetweenReads(t.Context(), announcedQuietPeriod(rawbson.MustMarshal(bson.D{{Key: "quiet_ms", Value: c.announced}})))
+			n.pauseBetweenReads(t.Context(), 1, announcedQuietPeriod(rawbson.MustMarshal(bson.D{{Key: "quiet_ms", Value: c.announced}})))
 			require.Equal(t, c.wakeups, wakeups)
+		})
+	}
+}
+
+func TestPausesAreLongOnlyAfterSeveralCalls(t *testing.T) {
+	t.Parallel()
+	for count, want := range map[int][]time.Duration{1: {idleSendInterval, idleReadInterval}, 2: {busySendInterval, busyReadInterval}} {
+		synctest.Test(t, func(t *testing.T) {
+			var n Notifier
+			began := time.Now()
+			n.pacer.endSend(began, count, nil)
+			n.pauseBetweenReads(t.Context(), count, 0)
+			require.Equal(t, want, []time.Duration{n.pacer.nextSendAt.Sub(began), time.Since(began)})
+		})
+	}
+}
+
+// The Notifier has no collection, so a send would panic.
+func TestNoNotificationDuringAShortWriteOrWhileBusy(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		notifier *Notifier
+		write    time.Duration
+	}{
+		"short write": {&Notifier{}, earlyNotificationDelay - 1},
+		"sending":     {&Notifier{sendLoopDone: make(chan struct{})}, time.Second},
+		"pausing":     {&Notifier{pacer: sendPacer{nextSendAt: time.Now()}}, time.Second}, // the test's clock begins in the year 2000
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			stop := c.notifier.NotifyDuringWrite(1)
+			time.Sleep(c.write)
+			stop()
+			time.Sleep(time.Second)
+			require.Zero(t, c.notifier.unsentCalls, name)
 		})
 	}
 }

@@ -15,14 +15,15 @@ import (
 )
 
 const (
-	maxGetMoreWait        = 20 * time.Second       // how long one getMore waits for a notification
-	commandTimeout        = 10 * time.Second       // limits each command; a getMore gets maxGetMoreWait in addition
-	minCursorReadInterval = 10 * time.Millisecond  // pause between batches, so that a burst of notifications is read at once
-	initialReopenBackoff  = 100 * time.Millisecond // pause before reopening the cursor; doubles while cursors keep failing
-	maxReopenBackoff      = time.Minute
-	maxCursorCloseWait    = 10 * time.Second      // how long the last listener waits for the cursor to close
-	initialCloseBackoff   = 20 * time.Millisecond // pause before retrying a command that closes the cursor
-	maxCloseBackoff       = time.Second
+	maxGetMoreWait       = 20 * time.Second       // how long one getMore waits for a notification
+	commandTimeout       = 10 * time.Second       // limits each command; a getMore gets maxGetMoreWait in addition
+	busyReadInterval     = 10 * time.Millisecond  // pause after a batch of several notifications, so that a burst is read at once
+	idleReadInterval     = time.Millisecond       // pause after a single notification
+	initialReopenBackoff = 100 * time.Millisecond // pause before reopening the cursor; doubles while cursors keep failing
+	maxReopenBackoff     = time.Minute
+	maxCursorCloseWait   = 10 * time.Second      // how long the last listener waits for the cursor to close
+	initialCloseBackoff  = 20 * time.Millisecond // pause before retrying a command that closes the cursor
+	maxCloseBackoff      = time.Second
 )
 
 // subscriber wraps the callback of one Listen call, because a func cannot be a map key.
@@ -135,14 +136,18 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	n.listening.Store(true)
 	n.notifySubscribers(0)
 	var quiet time.Duration // the longest quiet period in the current batch
+	var count int           // the notifications of the current batch
 	for ctx.Err() == nil {
 		switch {
 		case awaitNotification(graceCtx, cursor):
 			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != neverDue {
 				n.notifySubscribers(due)
 			}
-			if quiet = max(quiet, announcedQuietPeriod(cursor.Current)); cursor.RemainingBatchLength() == 0 {
-				n.pauseBetweenReads(ctx, quiet)
+			count++
+			quiet = max(quiet, announcedQuietPeriod(cursor.Current))
+			if cursor.RemainingBatchLength() == 0 {
+				n.pauseBetweenReads(ctx, count, quiet)
+				count = 0
 				quiet = 0
 			}
 		case cursor.Err() != nil:

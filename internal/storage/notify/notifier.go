@@ -32,7 +32,9 @@ import (
 const Collection = "bell"
 
 const (
-	minSendInterval             = 20 * time.Millisecond // minimum time between two notifications from one Notifier
+	busySendInterval            = 20 * time.Millisecond // pause after a notification that has combined several calls
+	idleSendInterval            = time.Millisecond      // pause after any other notification
+	earlyNotificationDelay      = time.Millisecond      // by then, the primary has usually applied a write
 	sendTimeout                 = 5 * time.Second       // enough for a new connection and a write on a slow server
 	pauseAfterRejectedSend      = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
 	cappedCollectionBytes       = 64 << 10              // fits more than a thousand notifications
@@ -100,12 +102,38 @@ func (n *Notifier) createCappedCollection(ctx context.Context) error {
 
 func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
 
-// Notify asynchronously notifies other processes that work is due at the given time. Calls within
-// minSendInterval are coalesced into one notification with the earliest due time. Behind a router, that
-// interval grows to maxQuietPeriod under sustained load.
+// Notify asynchronously notifies other processes that work is due at the given time. Calls that arrive while
+// the Notifier sends or pauses are coalesced into one notification with the earliest due time. Behind a router,
+// the pause grows to maxQuietPeriod under sustained load.
 func (n *Notifier) Notify(due float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.notifyLocked(due)
+}
+
+// NotifyDuringWrite announces the work of a write that is about to be sent, so that another process can send its claim while
+// the write waits for a majority. The claim waits for a majority too, so it succeeds only if the write has become durable.
+//
+// Call stop when the write has returned. The notification is sent only if the write takes earlyNotificationDelay and the Notifier
+// is then idle. It can overtake the write, so the caller must still call Notify afterwards.
+func (n *Notifier) NotifyDuringWrite(due float64) (stop func()) {
+	fired := make(chan struct{})
+	timer := time.AfterFunc(earlyNotificationDelay, func() {
+		defer close(fired)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.sendLoopDone == nil && !time.Now().Before(n.pacer.nextSendAt) {
+			n.notifyLocked(due)
+		}
+	})
+	return func() {
+		if !timer.Stop() {
+			<-fired // otherwise a later Flush could miss the notification
+		}
+	}
+}
+
+func (n *Notifier) notifyLocked(due float64) {
 	if time.Now().Before(n.sendPausedUntil) {
 		return
 	}
@@ -126,7 +154,7 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 		due, calls := n.takeUnsent()
 		quiet := n.pacer.beginSend(time.Now(), calls, func() bool { return n.isSharded(ctx) })
 		err := n.insertNotification(ctx, due, quiet)
-		n.pacer.endSend(time.Now(), err)
+		n.pacer.endSend(time.Now(), calls, err)
 		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
 			n.pauseSending()
 		}

@@ -66,7 +66,7 @@ func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	}
 	defer func() { _ = client.Disconnect(ctx) }() // the process is exiting
 	serving, stop := context.WithCancel(ctx)
-	defer stop() // stops the goroutines started by serve
+	defer stop() // stops the goroutines started by run and serve
 	workers := map[string]worker{}
 	if workers["executions"], err = newExecutionWorker(client, database, name); err != nil {
 		return err
@@ -100,6 +100,13 @@ func runCommand(ctx context.Context, command string, w worker, r *receiver, offs
 		return w.drain(ctx)
 	case "write-and-deliver":
 		return writeAndDeliver(ctx, w)
+	case "run":
+		go func() {
+			if err := w.run(ctx); err != nil {
+				fatal(err)
+			}
+		}()
+		return nil
 	case "serve":
 		return w.serve(ctx, r)
 	case "hang":
