@@ -17,16 +17,16 @@ import (
 // maxQuietPeriod late.
 
 const (
-	quietWakeInterval  = 50 * time.Millisecond // how often a listener wakes its subscribers in a quiet period
-	minQuietPeriod     = 2 * quietWakeInterval
-	maxQuietPeriod     = time.Second
-	sendsBeforeBackoff = 8 // a shorter burst is not sustained load
+	quietWakeInterval = 50 * time.Millisecond // how often a listener wakes its subscribers in a quiet period
+	minQuietPeriod    = 2 * quietWakeInterval
+	maxQuietPeriod    = time.Second
+	minSustainedLoad  = 8 * busySendInterval // a shorter burst is not sustained load
 )
 
 // sendPacer decides when a Notifier may send. While sendLoop is running, nothing else uses it.
 type sendPacer struct {
 	nextSendAt time.Time
-	busySends  int           // consecutive sends that followed nextSendAt within quietWakeInterval
+	busySince  time.Time     // since then, each send has followed nextSendAt within quietWakeInterval
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
@@ -35,9 +35,9 @@ type sendPacer struct {
 // returns to 0 once calls become rare, so that a lightly loaded store is notified without delay.
 func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
 	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
-		p.busySends, p.quiet = 0, 0
+		p.endBackoff(now)
 	}
-	if p.busySends++; p.busySends > sendsBeforeBackoff && mayBackOff() {
+	if now.Sub(p.busySince) >= minSustainedLoad && mayBackOff() {
 		p.quiet = min(max(2*p.quiet, minQuietPeriod), maxQuietPeriod)
 	}
 	return p.quiet
@@ -47,13 +47,18 @@ func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) 
 // announcement, and so none would wake its subscribers during the silence.
 func (p *sendPacer) endSend(now time.Time, calls int, err error) {
 	if err != nil {
-		p.busySends, p.quiet = 0, 0
+		p.endBackoff(now)
 	}
 	pause := busySendInterval
 	if calls == 1 && err == nil { // a long pause would combine nothing, and only delay a lone caller's next work
 		pause = idleSendInterval
 	}
 	p.nextSendAt = now.Add(max(p.quiet, pause))
+}
+
+func (p *sendPacer) endBackoff(now time.Time) {
+	p.busySince = now
+	p.quiet = 0
 }
 
 // isSharded reports whether notifications go through a router. Only sendLoop calls it.
@@ -76,12 +81,12 @@ func announcedQuietPeriod(notification bson.Raw) time.Duration {
 
 // pauseBetweenReads waits after a read of count notifications. In a quiet period it wakes the subscribers.
 func (n *Notifier) pauseBetweenReads(ctx context.Context, count int, quiet time.Duration) {
-	switch {
-	case quiet > 0:
-	case count > 1:
-		wait.For(ctx, busyReadInterval)
-	default:
-		wait.For(ctx, idleReadInterval)
+	pause := idleReadInterval
+	if count > 1 {
+		pause = busyReadInterval
+	}
+	if quiet == 0 {
+		wait.For(ctx, pause)
 	}
 	for end := time.Now().Add(quiet); time.Now().Before(end) && wait.For(ctx, quietWakeInterval); {
 		n.notifySubscribers(0)

@@ -29,7 +29,7 @@ func TestSenderBacksOffOnlyUnderSustainedLoadBehindARouter(t *testing.T) {
 	require.Equal(t, make([]int64, 20), sendRepeatedly(&p, 20, 2*quietWakeInterval, true))
 
 	p = sendPacer{}
-	widening := append(make([]int64, sendsBeforeBackoff), 100, 200, 400, 800, 1000, 1000)
+	widening := append(make([]int64, minSustainedLoad/busySendInterval), 100, 200, 400, 800, 1000, 1000)
 	require.Equal(t, widening, sendRepeatedly(&p, len(widening), 0, true))
 	require.Equal(t, []int64{0}, sendRepeatedly(&p, 1, time.Second, true), "a pause ends the backoff")
 
@@ -40,6 +40,17 @@ func TestSenderBacksOffOnlyUnderSustainedLoadBehindARouter(t *testing.T) {
 	now := p.nextSendAt
 	p.endSend(now, 10, errors.New("lost"))
 	require.Equal(t, busySendInterval, p.nextSendAt.Sub(now), "no listener knows of the quiet period")
+}
+
+func TestAShortBurstOfSingleCallsIsNotSustainedLoad(t *testing.T) {
+	t.Parallel()
+	var p sendPacer
+	began := time.Now()
+	for now := began; now.Sub(began) < minSustainedLoad; now = p.nextSendAt {
+		require.Zero(t, p.beginSend(now, 1, func() bool { return true }))
+		p.endSend(now, 1, nil)
+	}
+	require.Equal(t, minQuietPeriod, p.beginSend(p.nextSendAt, 1, func() bool { return true }))
 }
 
 func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
