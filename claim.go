@@ -255,15 +255,13 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 }
 
 // findDueExecutions also finds commits that are not durable yet, so that a claim and its commit can wait for a majority together.
-// The claim's write requires the entries that were read, so it matches nothing after a failover has undone the commit.
-//
-// Behind a router, it finds only durable commits. A rollback there can give an undone entry's sequence number to another entry.
+// The claim's write requires everything that the lease reports, so no lease has data of a commit that a failover has undone.
 func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) ([]bson.Raw, error) {
 	find := func(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 		if c.mustWaitForAllShards() {
 			return s.findExecutionDocs(ctx, query)
 		}
-		query.IsLocal = true // ignored behind a router
+		query.IsLocal = true
 		docs, partial, err := s.pollExecutionDocs(ctx, query)
 		c.skippedShard = c.skippedShard || partial
 		return docs, err

@@ -42,8 +42,8 @@ func firstFatalError(errs ...error) error {
 
 // leaseClaimableExecutions leases as many candidates as fit in one command, and returns the leases in candidate order.
 //
-// The fast path uses the entries that the claim's query has already read. A standalone server can return a commit that
-// it has not journaled yet, but the claim's own journaled write makes that commit durable before delivery.
+// The fast path uses the entries that the claim's query has already read. The query can return a commit that is not
+// durable yet, but the claim's own write makes that commit durable before delivery.
 //
 // The slow path reads the entries again after it has taken the lease. It serves retries, expired leases, malformed
 // entries, executions with more than 20 entries or 1 KiB of timers, and leases longer than a minute.
@@ -54,7 +54,8 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	var withoutTimers, withTimers, slowPath []*Lease
 	order := make(map[string]int, len(candidates))
 	size := func(c claimableExecution) int {
-		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.observed.Timers)
+		observed := len(c.observed.Timers) + len(c.observed.TimerMetadata) + len(c.observed.DefinitionID)
+		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + observed
 	}
 	isLongLease := document.IsLongLease(s.now(), params.Until)
 	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())

@@ -44,7 +44,10 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 }
 
 // pollExecutionDocs is like findExecutionDocs, but does not wait for an unavailable shard. If partial is true, docs
-// lacks that shard's documents. Behind a router, it ignores q.IsLocal.
+// lacks that shard's documents.
+//
+// Behind a router, it ignores q.IsLocal. A rollback there can give an undone entry's sequence number to another entry, so a claim
+// could deliver the undone one.
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

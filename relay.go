@@ -402,7 +402,7 @@ const (
 )
 
 // notifyDuringCommit lets a relay of another process send its claim while the commit waits for a majority. Call stop when the
-// commit has returned. Behind a router it does nothing, because claims there find only durable commits; see findDueExecutions.
+// commit has returned. Behind a router it does nothing, because claims there find only durable commits; see pollExecutionDocs.
 func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if !hasEntries || due > a.Now || len(s.relays.all()) > 0 || s.isSharded() {

@@ -92,7 +92,7 @@ var rootEdits = []Edit{
 	},
 	{
 		Rule: "claim returns entries from a stale read", File: "internal/storage/document/claim.go",
-		Old: `filter = append(filter, r.pendingEntriesFilter("$eq", read)...)`,
+		Old: `filter = append(filter, r.unchangedFilter(read)...)`,
 		New: "",
 	},
 	{

@@ -131,7 +131,7 @@ func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 // unchanged. Either every execution in read must have a due timer, or none.
 func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter bson.D, update any) {
 	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)), notPausedFilter)...)
-	filter = append(filter, r.pendingEntriesFilter("$eq", read)...)
+	filter = append(filter, r.unchangedFilter(read)...)
 	// Since the caller read the event, another relay may have attempted it, and the event may have been dead-lettered and requeued.
 	// The caller's copy would lack the mark that WasBuried reads, and would be delivered as if no handler had ever begun it.
 	if r.CountsEveryAttempt {

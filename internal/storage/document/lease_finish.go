@@ -120,7 +120,7 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 // or the executions must have no timers.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)), notPausedFilter)
-	filter = append(filter, r.pendingEntriesFilter("$setIsSubset", entries)...)
+	filter = append(filter, r.noOtherEntriesFilter(entries)...)
 	var set bson.D
 	for _, kind := range SequencedKinds {
 		if r.Relayed.Has(kind) {

@@ -20,10 +20,14 @@ type Observed struct {
 	Version  int64
 	CommitID CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
 	Timers   bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
+
+	DefinitionID  string
+	TimerMetadata bson.Raw // the timers_carried field, or an empty document; nil if Timers is nil
 }
 
 func observe(r *Reader) (o Observed) {
 	o.Version, _ = rawbson.WholeNumber(r.Field("version"))
+	o.DefinitionID = rawbson.String(r.Field("definition_id"))
 	if id := readCommitIDForVersion(r.Field("commits"), o.Version); id.IsForVersion(o.Version) && rawbson.IsMissing(r.Field("dead_at")) {
 		o.CommitID = id
 	}
@@ -34,6 +38,34 @@ const (
 	minExecutionsToMatchByCommit = 16 // for fewer, the $expr is cheap enough
 	maxVersionsToMatchByCommit   = 32 // each distinct version adds a branch that every document may have to test
 )
+
+// unchangedFilter returns conditions that match an execution in s if it still has all that a lease reports: the entries, their
+// metadata and the definition. The claim may have read those from a commit that a failover has undone since.
+func (r *Rules) unchangedFilter(s *EntrySet) bson.D {
+	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
+		return cheaper
+	}
+	definition := s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
+		return bson.RawValue{Type: bson.TypeString, Value: bsoncore.AppendString(nil, x.observed.DefinitionID)}
+	})
+	sameDefinition := compare(cond(hasType("$definition_id", "string"), "$definition_id", ""), "$eq", definition)
+	if !s.has(Timers) { // a sequence number identifies an event or spawn together with its metadata
+		return r.pendingEntriesFilter("$eq", s, sameDefinition)
+	}
+	metadata := s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
+		return bson.RawValue{Type: bson.TypeEmbeddedDocument, Value: x.observed.TimerMetadata}
+	})
+	sameMetadata := compare(cond(isSubdocumentExpr("$timers_carried"), "$timers_carried", literal(bson.D{})), "$eq", metadata)
+	return r.pendingEntriesFilter("$eq", s, sameDefinition, sameMetadata)
+}
+
+// noOtherEntriesFilter returns conditions that match an execution in s if all its pending entries are in s.
+func (r *Rules) noOtherEntriesFilter(s *EntrySet) bson.D {
+	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
+		return cheaper
+	}
+	return r.pendingEntriesFilter("$setIsSubset", s)
+}
 
 // uncommittedSinceFilter returns conditions that match an execution in s if it has had no commit since it was
 // read, and still has its one entry. It returns nil if s does not qualify.
