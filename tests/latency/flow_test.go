@@ -148,7 +148,7 @@ func TestWritesOfWorkflows(t *testing.T) {
 		result(t, handle)
 		return s.now() - began
 	})
-	s.checkPath(t, "`Signal`, until the run's next step begins", func(t *testing.T, caller process) int {
+	s.checkPath(t, "`Signal` to a waiting run, until its next step begins", func(t *testing.T, caller process) int {
 		id, handle := s.startAndSuspend(t, "signal")
 		began := s.now()
 		require.NoError(t, s.engines[caller].Signal(t.Context(), id, "paid", 0, ""))

@@ -118,10 +118,11 @@ func (r *rounds) count(want int, trial func() int) (got int) {
 	deadline := time.Now().Add(mongotest.Timeout)
 	// The length grows slowly, because a store stops waiting for a command that takes twice as long as its latest ones.
 	for length := minRoundLength; ; length = min(length+length/4, maxRoundLength) {
+		r.awaitQuiet(length)
 		r.mu.Lock()
 		r.length = length
+		r.isNotified = false
 		r.mu.Unlock()
-		r.awaitQuiet(length)
 		got = trial()
 		if got <= want || time.Now().After(deadline) {
 			return got
