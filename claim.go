@@ -318,7 +318,7 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 			notDue = append(notDue, id)
 		default:
 			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
-				(len(l.Timers) == 0 || l.observed.Timers != nil)
+				(len(l.Timers) == 0 || l.observed.Timers != nil && !document.HasTimerMetadata(doc))
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0})
 		}

@@ -46,7 +46,7 @@ func firstFatalError(errs ...error) error {
 // durable yet, but the claim's own write makes that commit durable before delivery.
 //
 // The slow path reads the entries again after it has taken the lease. It serves retries, expired leases, malformed
-// entries, executions with more than 20 entries or 1 KiB of timers, and leases longer than a minute.
+// entries, executions with more than 20 entries or 1 KiB of timers, timers with metadata, and leases longer than a minute.
 func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claimableExecution, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
@@ -54,7 +54,7 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	var withoutTimers, withTimers, slowPath []*Lease
 	order := make(map[string]int, len(candidates))
 	size := func(c claimableExecution) int {
-		observed := len(c.observed.Timers) + len(c.observed.TimerMetadata) + len(c.observed.DefinitionID)
+		observed := len(c.observed.Timers) + len(c.observed.DefinitionID)
 		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + observed
 	}
 	isLongLease := document.IsLongLease(s.now(), params.Until)

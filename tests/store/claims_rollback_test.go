@@ -14,18 +14,22 @@ import (
 // A claim's query can read a commit that is not durable. In these tests, a rollback undoes that commit before the claim's write.
 var claimRollbackTests = tests{
 	"UndoneEventIsNotDelivered": func(t *testing.T, b *bundle) {
-		l := b.claimDespiteRollback(t, 1, emit("durable"), emit("undone"), "order")
+		l := b.claimDespiteRollback(t, 1, emit("durable"), func(o *order) { b.commit(t, o, emit("undone")) })
 		require.Len(t, l.Outbox, 1)
 		require.Equal(t, `"durable"`, string(l.Outbox[0].Event))
 	},
 	"UndoneDefinitionIsNotReported": func(t *testing.T, b *bundle) {
-		l := b.claimDespiteRollback(t, 1, emit("durable"), mongostore.Changes{}, "undone")
+		l := b.claimDespiteRollback(t, 1, emit("durable"), func(o *order) {
+			o.DefinitionID = "undone"
+			b.commit(t, o, mongostore.Changes{})
+		})
 		require.Equal(t, "order", l.DefinitionID)
 	},
-	"UndoneMetadataOfATimerIsNotDelivered": func(t *testing.T, b *bundle) { testUndoneTimerMetadata(t, b, 1) },
+	"UndoneMetadataOfATimerIsNotDelivered":  func(t *testing.T, b *bundle) { testUndoneTimerMetadata(t, b, 1, "undone") },
+	"UndoneRemovalOfMetadataIsNotDelivered": func(t *testing.T, b *bundle) { testUndoneTimerMetadata(t, b, 1, "") },
 	"UndoneMetadataIsNotDeliveredInALargeClaim": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "is a variant")
-		testUndoneTimerMetadata(t, b, 20)
+		testUndoneTimerMetadata(t, b, 20, "undone")
 	},
 
 	// Behind a router, a rollback can reuse a sequence number, so the claim's filter could not notice it.
@@ -53,15 +57,22 @@ var claimRollbackTests = tests{
 	},
 }
 
-func testUndoneTimerMetadata(t *testing.T, b *bundle, executions int) {
+func testUndoneTimerMetadata(t *testing.T, b *bundle, executions int, undoneRequest string) {
 	due := mongostore.Changes{Timers: []mongostore.TimerOp{arm("due", 1)}}
-	l := b.claimDespiteRollback(t, executions, due, due, "order")
+	l := b.claimDespiteRollback(t, executions, due, func(o *order) {
+		if undoneRequest == "" {
+			b.commit(t, o, mongostore.Changes{})
+			b.unset(t, o.ID, "timers_carried")
+		} else {
+			b.commitInRequest(t, undoneRequest, o, due)
+		}
+	})
 	require.Equal(t, "durable", l.Timers[0].Carried()["request"])
 }
 
-// claimDespiteRollback creates executions of the definition "order" with the durable changes. It gives one of them a second commit,
-// which is rolled back between a claim's query and its write. It returns the lease of that execution.
-func (b *bundle) claimDespiteRollback(t *testing.T, executions int, durable, undone mongostore.Changes, definition string) *mongostore.Lease {
+// claimDespiteRollback creates executions of the definition "order" with the durable changes. It calls again for a second commit to one
+// of them, which is rolled back between a claim's query and its write. claimDespiteRollback returns the lease of that execution.
+func (b *bundle) claimDespiteRollback(t *testing.T, executions int, durable mongostore.Changes, again func(*order)) *mongostore.Lease {
 	b.store = b.newStore(t, func(c *mongostore.Config) { c.Carry = carryRequestName })
 	var o *order
 	for i := range executions {
@@ -69,8 +80,7 @@ func (b *bundle) claimDespiteRollback(t *testing.T, executions int, durable, und
 		b.commitInRequest(t, "durable", o, durable)
 	}
 	before := b.doc(t, o.ID)
-	o.DefinitionID = definition
-	b.commitInRequest(t, "undone", o, undone)
+	again(o)
 
 	p := b.withProxy(t)
 	rollBack := sync.OnceValue(func() bool { return p.rollBack(t, before) })

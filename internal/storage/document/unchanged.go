@@ -17,12 +17,10 @@ import (
 
 // Observed is the part of a document that a claim has read and that later filters compare.
 type Observed struct {
-	Version  int64
-	CommitID CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
-	Timers   bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
-
-	DefinitionID  string
-	TimerMetadata bson.Raw // the timers_carried field, or an empty document; nil if Timers is nil
+	Version      int64
+	CommitID     CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
+	Timers       bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
+	DefinitionID string
 }
 
 func observe(r *Reader) (o Observed) {
@@ -39,8 +37,8 @@ const (
 	maxVersionsToMatchByCommit   = 32 // each distinct version adds a branch that every document may have to test
 )
 
-// unchangedFilter returns conditions that match an execution in s if it still has all that a lease reports: the entries, their
-// metadata and the definition. The claim may have read those from a commit that a failover has undone since.
+// unchangedFilter returns conditions that match an execution in s if it still has the entries and the definition that were
+// read. The claim may have read those from a commit that a failover has undone since.
 func (r *Rules) unchangedFilter(s *EntrySet) bson.D {
 	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
 		return cheaper
@@ -49,15 +47,16 @@ func (r *Rules) unchangedFilter(s *EntrySet) bson.D {
 		return bson.RawValue{Type: bson.TypeString, Value: bsoncore.AppendString(nil, x.observed.DefinitionID)}
 	})
 	sameDefinition := compare(cond(hasType("$definition_id", "string"), "$definition_id", ""), "$eq", definition)
-	if !s.has(Timers) { // a sequence number identifies an event or spawn together with its metadata
-		return r.pendingEntriesFilter("$eq", s, sameDefinition)
+	conditions := r.pendingEntriesFilter("$eq", s, sameDefinition)
+	if s.has(Timers) {
+		conditions = append(conditions, e("timers_carried", op("$exists", false)))
 	}
-	metadata := s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
-		return bson.RawValue{Type: bson.TypeEmbeddedDocument, Value: x.observed.TimerMetadata}
-	})
-	sameMetadata := compare(cond(isSubdocumentExpr("$timers_carried"), "$timers_carried", literal(bson.D{})), "$eq", metadata)
-	return r.pendingEntriesFilter("$eq", s, sameDefinition, sameMetadata)
+	return conditions
 }
+
+// HasTimerMetadata reports whether a document stores propagated metadata for its timers. FastClaim does not lease such timers,
+// because a timer's name and time do not identify its metadata, as a sequence number does for an event or a spawn.
+func HasTimerMetadata(doc bson.Raw) bool { return doc.Lookup("timers_carried").Type != 0 }
 
 // noOtherEntriesFilter returns conditions that match an execution in s if all its pending entries are in s.
 func (r *Rules) noOtherEntriesFilter(s *EntrySet) bson.D {

@@ -104,22 +104,11 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	w.NoTimers = ok && len(armed) == len(rawbson.Empty)
 	if r.Relayed.Has(Timers) && !w.More && !rawbson.IsMissing(timers) {
 		w.readDueTimers(timers, now)
-		w.readMetadataOfTimers(read.Field("timers_carried"))
+		for i, t := range w.Timers {
+			w.Timers[i].Carried = readTimerMetadata(read.Field("timers_carried"), t.Field, t.At)
+		}
 	}
 	return w
-}
-
-func (w *Work) readMetadataOfTimers(metadata bson.RawValue) {
-	for i, t := range w.Timers {
-		w.Timers[i].Carried = readTimerMetadata(metadata, t.Field, t.At)
-	}
-	if w.Observed.Timers == nil {
-		return
-	}
-	w.Observed.TimerMetadata = rawbson.Empty
-	if stored, ok := metadata.DocumentOK(); ok {
-		w.Observed.TimerMetadata = slices.Clone(stored)
-	}
 }
 
 // readDueTimers adds the due timers to w, and at most one malformed timer.

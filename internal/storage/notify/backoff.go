@@ -26,7 +26,7 @@ const (
 // sendPacer decides when a Notifier may send. While sendLoop is running, nothing else uses it.
 type sendPacer struct {
 	nextSendAt time.Time
-	busySince  time.Time     // since then, each send has followed nextSendAt within quietWakeInterval
+	pausedFor  time.Duration // sum of the pauses while each send has followed nextSendAt within quietWakeInterval
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
@@ -35,9 +35,9 @@ type sendPacer struct {
 // returns to 0 once calls become rare, so that a lightly loaded store is notified without delay.
 func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
 	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
-		p.endBackoff(now)
+		p.endBackoff()
 	}
-	if now.Sub(p.busySince) >= minSustainedLoad && mayBackOff() {
+	if p.pausedFor >= minSustainedLoad && mayBackOff() {
 		p.quiet = min(max(2*p.quiet, minQuietPeriod), maxQuietPeriod)
 	}
 	return p.quiet
@@ -47,17 +47,18 @@ func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) 
 // announcement, and so none would wake its subscribers during the silence.
 func (p *sendPacer) endSend(now time.Time, calls int, err error) {
 	if err != nil {
-		p.endBackoff(now)
+		p.endBackoff()
 	}
 	pause := busySendInterval
 	if calls == 1 && err == nil { // a long pause would combine nothing, and only delay a lone caller's next work
 		pause = idleSendInterval
 	}
+	p.pausedFor += pause
 	p.nextSendAt = now.Add(max(p.quiet, pause))
 }
 
-func (p *sendPacer) endBackoff(now time.Time) {
-	p.busySince = now
+func (p *sendPacer) endBackoff() {
+	p.pausedFor = 0
 	p.quiet = 0
 }
 
