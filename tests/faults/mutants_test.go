@@ -101,7 +101,9 @@ type mutantRecord struct {
 }
 
 // caught matches test failures that indicate a bug in a store rather than a problem with the machine.
-var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|which is not in the stored history|violated after|a later commit gets higher sequence numbers|delivered twice|the key is blocked|` + calledTooEarly)
+var caught = regexp.MustCompile(`\b[1-9]\d* (lost|applied twice|reordered|misreported)\b|history is not linearizable|` +
+	`which is not in the stored history|violated after|a later commit gets higher sequence numbers|` +
+	`delivered twice|the key is blocked|` + calledTooEarly)
 
 // failedAssertion replaces caught for the deterministic tests of package flow and of handovers. It matches a failed
 // comparison, but not the unexpected error or the timeout that a problem with the machine would cause.

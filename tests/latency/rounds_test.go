@@ -34,7 +34,10 @@ type rounds struct {
 	isNotified  bool
 }
 
-const minRoundLength, maxRoundLength = 25 * time.Millisecond, 500 * time.Millisecond // a claim times out after a second
+const (
+	minRoundLength = 25 * time.Millisecond
+	maxRoundLength = 500 * time.Millisecond // a claim times out after a second
+)
 
 // newRounds returns rounds in which the server's current data is durable.
 func newRounds(t *testing.T, server *mongotest.Server) *rounds {

@@ -34,7 +34,8 @@ var claimRollbackTests = tests{
 
 	// Behind a router, a rollback can reuse a sequence number, so the claim's filter could not notice it.
 	"OnlyARouterIsReadWithMajority": func(t *testing.T, b *bundle) {
-		p, want := b.withProxy(t), "local"
+		p := b.withProxy(t)
+		want := "local"
 		poll := mongotest.Pass
 		if b.server.IsSharded() {
 			want = "majority"

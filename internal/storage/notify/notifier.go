@@ -138,7 +138,8 @@ func (n *Notifier) notifyLocked(due float64) {
 		return
 	}
 	n.unsentCalls++
-	if n.unsentDueTime = min(n.unsentDueTime, due); n.sendLoopDone != nil {
+	n.unsentDueTime = min(n.unsentDueTime, due)
+	if n.sendLoopDone != nil {
 		return
 	}
 	throttle, stopThrottle := context.WithCancel(context.Background())
