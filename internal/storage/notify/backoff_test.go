@@ -53,6 +53,15 @@ func TestAShortBurstOfSingleCallsIsNotSustainedLoad(t *testing.T) {
 	require.Equal(t, minQuietPeriod, p.beginSend(p.nextSendAt, 1, func() bool { return true }))
 }
 
+func TestASlowSendIsNotSustainedLoad(t *testing.T) {
+	t.Parallel()
+	var p sendPacer
+	began := time.Now()
+	p.beginSend(began, 1, func() bool { return true })
+	p.endSend(began.Add(2*minSustainedLoad), 1, nil)
+	require.Zero(t, p.beginSend(p.nextSendAt, 2, func() bool { return true }))
+}
+
 func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
