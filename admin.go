@@ -22,16 +22,16 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// adminQueries extends a Store with queries for monitoring and tests. Only packages of this module use them.
+// adminQueries extends a Store with queries for monitoring and tests. Package admin lists them in an interface.
 // The cost of each query depends on the size of its result, not on the size of the collection.
 type adminQueries struct{ *Store }
 
 func init() {
-	type queries = hook.ExecutionQueries[Store, Clock, Stats, PurgeOptions, Summary, Entry, Page, Inspection, Stuck, DeadLetter]
-	hook.Register(hook.Provider[Store, Relay, queries]{
-		OfStore:  func(s *Store) queries { return adminQueries{s} },
-		OfRunner: func(r *Relay) (*Store, queries) { return r.store, adminQueries{r.store} },
-	})
+	hook.ExecutionQueries = func(store any) any { return adminQueries{store.(*Store)} }
+	hook.RelayQueries = func(relay any) (any, any) {
+		store := relay.(*Relay).store
+		return store, adminQueries{store}
+	}
 }
 
 // Clock returns Config.Clock.

@@ -42,12 +42,11 @@ type queueOrigin struct {
 	name  string
 }
 
-// flowSupport is the part of a Store that only package flow uses.
+// flowSupport is the part of a Store that only package flow uses. A method must also be listed in admin.FlowSupport.
 type flowSupport struct{ *Store }
 
 func init() {
-	type support = hook.FlowSupport[Store, Config]
-	hook.Register(hook.Provider[Store, Relay, support]{OfStore: func(s *Store) support { return flowSupport{s} }})
+	hook.FlowSupport = func(store any) any { return flowSupport{store.(*Store)} }
 }
 
 const queueSeqBlock = 1000
@@ -188,8 +187,8 @@ func (flowSupport) WrapSetupError(coll *mongox.DurableCollection, err error) err
 
 // CheckRun reports whether a loaded run has since been changed or paused, and which token holds its lease. It does not
 // transfer the snapshot, and joins a session in ctx.
-func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, error) {
-	h := run.(Execution).ExecutionHeader()
+func (f flowSupport) CheckRun(ctx context.Context, run Execution) (hook.RunState, error) {
+	h := run.ExecutionHeader()
 	doc, err := f.readExecutionFields(ctx, f.latestReader, "check", h.ID, document.ChangeFields(h.Version))
 	if errors.Is(err, ErrNotFound) {
 		return hook.RunState{HasChanged: true}, nil
@@ -202,19 +201,18 @@ func (f flowSupport) CheckRun(ctx context.Context, run any) (hook.RunState, erro
 }
 
 // LoadCurrent is like Load, but never returns stale data during a failover. It costs a majority write.
-func (f flowSupport) LoadCurrent(ctx context.Context, id string, run any) error {
+func (f flowSupport) LoadCurrent(ctx context.Context, id string, run Execution) error {
 	doc, err := f.readExecutionFields(ctx, f.currentReader, "load", id, document.LoadFields(""))
 	if err != nil {
 		return err
 	}
-	exe := run.(Execution)
-	return f.decodeExecution(exe, exe.ExecutionHeader(), id, doc)
+	return f.decodeExecution(run, run.ExecutionHeader(), id, doc)
 }
 
 // DeleteIfUnchanged deletes a loaded run, unless the run has changed since. Delete compares only versions, so it would
 // also delete another run that was created under the same ID and has reached the same version.
-func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted bool, _ error) {
-	h := run.(Execution).ExecutionHeader()
+func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run Execution) (isDeleted bool, _ error) {
+	h := run.ExecutionHeader()
 	doc, err := f.readExecutionFields(ctx, f.durableReader, "delete", h.ID, document.ChangeFields(h.Version))
 	if err != nil || !h.cachedDocumentState().Describes(doc) {
 		return false, err
@@ -227,23 +225,23 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run any) (isDeleted 
 // handover). ctx is the handler's context. The returned times say when that commit was sent: run is as current as a
 // read that began then. ok is false if the caller must load the run instead, for example because a claim took the
 // lease.
-func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run any) (byConfigClock, bySystemClock time.Time, ok bool) {
+func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run Execution) (byConfigClock, bySystemClock time.Time, ok bool) {
 	sc := f.leaseScopeFor(ctx, id)
 	if sc == nil || sc.lease.handover == nil || sc.lease.numEntries() > 1 { // an earlier handler may have committed
 		return time.Time{}, time.Time{}, false
 	}
 	offer := sc.lease.handover
-	return offer.sentAt, offer.sentAtSystemTime, offer.execution.decodeInto(run.(Execution))
+	return offer.sentAt, offer.sentAtSystemTime, offer.execution.decodeInto(run)
 }
 
-// WasBuried reports whether event, an OutboxEntry, was a dead letter and has been requeued. Its Attempt then does not
+// WasBuried reports whether event was a dead letter and has been requeued. Its Attempt then does not
 // count the attempts from before it was dead-lettered.
-func (flowSupport) WasBuried(event any) bool { return event.(OutboxEntry).wasBuried }
+func (flowSupport) WasBuried(event OutboxEntry) bool { return event.wasBuried }
 
 // CommitUnderLease commits the snapshot of a run and acks nothing. If restartsAttemptCount is set, the commit counts as
 // progress, so that earlier crashes stop counting against the run. Returns ErrLeaseLost unless token holds the lease.
-func (f flowSupport) CommitUnderLease(ctx context.Context, run any, token string, restartsAttemptCount bool) error {
-	c, err := f.encodeCommit(ctx, run.(Execution), &Changes{})
+func (f flowSupport) CommitUnderLease(ctx context.Context, run Execution, token string, restartsAttemptCount bool) error {
+	c, err := f.encodeCommit(ctx, run, &Changes{})
 	if err != nil {
 		return err
 	}
@@ -253,8 +251,8 @@ func (f flowSupport) CommitUnderLease(ctx context.Context, run any, token string
 }
 
 // CommitUnlessLeased commits the snapshot of a run. Returns ErrConflict while a relay holds the run's lease.
-func (f flowSupport) CommitUnlessLeased(ctx context.Context, run any) error {
-	c, err := f.encodeCommit(ctx, run.(Execution), &Changes{})
+func (f flowSupport) CommitUnlessLeased(ctx context.Context, run Execution) error {
+	c, err := f.encodeCommit(ctx, run, &Changes{})
 	if err != nil {
 		return err
 	}
@@ -272,10 +270,10 @@ func (f flowSupport) CheckPause(ctx context.Context, id string) (isPaused, isLea
 	return isPaused, isLeased, err
 }
 
-// CommitWhilePaused commits a paused run with changes, which is a *Changes. It first revokes an expired lease, so that
+// CommitWhilePaused commits a paused run with changes. It first revokes an expired lease, so that
 // a stalled engine cannot write under that lease afterwards. Returns ErrConflict if the run is leased or not paused.
-func (f flowSupport) CommitWhilePaused(ctx context.Context, run, changes any) error {
-	c, err := f.encodeCommit(ctx, run.(Execution), changes.(*Changes))
+func (f flowSupport) CommitWhilePaused(ctx context.Context, run Execution, changes *Changes) error {
+	c, err := f.encodeCommit(ctx, run, changes)
 	if err != nil {
 		return err
 	}
@@ -330,5 +328,5 @@ func (f flowSupport) InstallFlusher(flusher hook.Flusher) hook.Flusher {
 	return *f.flusher.Load()
 }
 
-// WakeDrain makes a Drain of relay, a *Relay, look for new work although its handlers are still running.
-func (flowSupport) WakeDrain(relay any) { relay.(*Relay).runner.WakeDrain() }
+// WakeDrain makes a Drain of relay look for new work although its handlers are still running.
+func (flowSupport) WakeDrain(relay *Relay) { relay.runner.WakeDrain() }

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/wait"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
@@ -37,11 +37,11 @@ func TestOnlyAShutdownEndsTheWriteOfAnOutcome(t *testing.T) {
 
 // unansweredCommits records the runs of commits whose outcome stays unknown.
 type unansweredCommits struct {
-	hook.RunLeases
+	admin.RunLeases
 	runs []*run
 }
 
-func (u *unansweredCommits) CommitUnderLease(_ context.Context, r any, _ string, _ bool) error {
+func (u *unansweredCommits) CommitUnderLease(_ context.Context, r mongostore.Execution, _ string, _ bool) error {
 	u.runs = append(u.runs, r.(*run))
 	return mongostore.ErrUnknownOutcome
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// cronSupport implements hook.CronSupport.
+// cronSupport serves package cron, which lists its methods in the interface engineSupport.
 type cronSupport struct{ engine *Engine }
 
 // Logger returns Config.Logger. It is not rate-limited, so that no skipped run goes unreported.

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/runs/runlog"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
@@ -75,7 +75,7 @@ type Options struct {
 type Engine struct {
 	*queue
 	opts               Options
-	userStore          storeInternals // the store that was passed to New
+	userStore          admin.FlowSupport // the store that was passed to New
 	cfg                mongostore.Config
 	log                *slog.Logger // Config.Logger, with repeated messages rate-limited
 	relay              *mongostore.Relay
@@ -115,10 +115,6 @@ type Engine struct {
 	hasIndexWaitExpired bool // a Drain timed out waiting for an index build (maxIndexWaitAfterDrain), so later Drains do not wait
 }
 
-type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
-
-var internalsOfStore = hook.Lookup[mongostore.Store, mongostore.Relay, storeInternals]().OfStore
-
 const (
 	defaultHistoryCacheBytes = 64 << 20
 	defaultWorkers           = 64
@@ -138,7 +134,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if store == nil {
 		return nil, invalid("store", "must not be nil")
 	}
-	root := internalsOfStore(store)
+	root := admin.FlowSupportOf(store)
 	if origin, _ := root.Origin(); origin != nil {
 		return nil, invalid("store", "must not be the result of Engine.Store")
 	}

@@ -5,20 +5,19 @@ import (
 	"context"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 func init() {
-	hook.Register(hook.Provider[Engine, Engine, runquery.Control]{OfStore: func(e *Engine) runquery.Control { return engineControl{e} }})
-	hook.Register(hook.Provider[Engine, Engine, engineInternals]{OfStore: exposeInternals})
-	hook.Register(hook.Provider[Engine, Engine, hook.SavedRuns]{OfStore: func(e *Engine) hook.SavedRuns { return savedRuns{e} }})
-	type forCron = hook.CronSupport[Context]
-	hook.Register(hook.Provider[Engine, Engine, forCron]{OfStore: func(e *Engine) forCron { return cronSupport{e} }})
+	hook.EngineControl = func(engine any) any { return engineControl{engine.(*Engine)} }
+	hook.CronSupport = func(engine any) any { return cronSupport{engine.(*Engine)} }
+	hook.SavedRuns = func(engine any) any { return savedRuns{engine.(*Engine)} }
+	hook.EngineInternals = func(engine any) any { return exposeInternals(engine.(*Engine)) }
 }
 
-// engineControl implements runquery.Control for the mongostore CLI and the monitor, so that Engine need not export these methods.
+// engineControl implements runquery.Control and runquery.Signals for the command and the monitor, so that Engine need not export these
+// methods.
 type engineControl struct{ *Engine }
 
 func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
@@ -41,7 +40,7 @@ func (e engineControl) CancelIf(ctx context.Context, id, reason string, check fu
 	})
 }
 
-type engineInternals = hook.EngineInternals[mongostore.OutboxEntry]
+type engineInternals = hook.Internals[mongostore.OutboxEntry]
 
 // exposeInternals gives the tests in tests/flow access to unexported parts of e. An export_test.go would not be visible to their package.
 func exposeInternals(e *Engine) engineInternals {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -106,7 +107,7 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	if slices.Equal(before, r.Tickets) {
 		return nil
 	}
-	err := internalsOfStore(e.runs).CommitUnlessLeased(ctx, &r)
+	err := admin.FlowSupportOf(e.runs).CommitUnlessLeased(ctx, &r)
 	if e.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
 		return nil
 	}

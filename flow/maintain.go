@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/base/wait"
@@ -44,7 +45,7 @@ func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.T
 	ctx, cancel := e.userStore.WithOpTimeout(ctx)
 	defer cancel()
 	filter := document.AnyID([]string{runformat.CheckpointScanID, runformat.LimitsMarkerID})
-	docs, err := rawbson.FindAll(ctx, internalsOfStore(e.runs).Counters().Collection, filter)
+	docs, err := rawbson.FindAll(ctx, admin.FlowSupportOf(e.runs).Counters().Collection, filter)
 	if err != nil {
 		return fmt.Errorf("flow: read the state that the engines share: %w", err)
 	}

@@ -6,17 +6,17 @@ import (
 	"sync"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/runs/runquery"
-	"github.com/execstore/mongostore/internal/storage/hook"
 )
 
 // queue is the storage of the runs of one queue.
 type queue struct {
 	name          string
 	runs          *mongostore.Store
-	leases        hook.RunLeases
+	leases        admin.RunLeases
 	queries       *runquery.Queue
 	checkpoints   *runlog.Store
 	orphanCleaner *runlog.OrphanCleaner
@@ -25,13 +25,13 @@ type queue struct {
 	openLimits    func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
 }
 
-func openQueue(root storeInternals, name string) (*queue, error) {
+func openQueue(root admin.FlowSupport, name string) (*queue, error) {
 	runs, err := root.Queue(name)
 	if err != nil {
 		return nil, err
 	}
-	q := &queue{name: name, runs: runs, leases: internalsOfStore(runs), checkpoints: runlog.NewStore(runs, internalsOfStore(runs))}
-	q.clock, q.queries = internalsOfStore(runs).Config().Clock, runquery.Open(runs)
+	q := &queue{name: name, runs: runs, leases: admin.FlowSupportOf(runs), checkpoints: runlog.NewStore(runs, admin.FlowSupportOf(runs))}
+	q.clock, q.queries = admin.FlowSupportOf(runs).Config().Clock, runquery.Open(runs)
 	q.orphanCleaner = runlog.InstallOrphanCleaner(q.checkpoints, q.queries.ScheduleIDs)
 	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil

@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// savedRuns implements hook.SavedRuns.
+// savedRuns serves mongostoretest.SaveRuns and CheckRuns, whose package lists its methods in an interface.
 type savedRuns struct{ *Engine }
 
 // savedRun is a run in a file of mongostoretest.SaveRuns. Users commit those files, so members are only added, as in the database.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/shardkey"
@@ -33,7 +34,7 @@ func (e *Engine) setUpForExecution(ctx context.Context) error {
 		return err
 	}
 	if err := e.setUpCheckpoints(ctx); err != nil {
-		return internalsOfStore(e.runs).WrapSetupError(e.checkpoints.Coll, err)
+		return admin.FlowSupportOf(e.runs).WrapSetupError(e.checkpoints.Coll, err)
 	}
 	return e.setUpLimits(ctx)
 }
@@ -110,5 +111,5 @@ func (e *Engine) Shard(ctx context.Context) error {
 		return e.queries.CreateIndexes(ctx)
 	}
 	request := shardkey.Request{Collection: e.checkpoints.Coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
-	return internalsOfStore(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.userStore.WithOpTimeout, shardRuns, request))
+	return admin.FlowSupportOf(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.userStore.WithOpTimeout, shardRuns, request))
 }

@@ -6,18 +6,10 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runs/runquery"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-func init() {
-	hook.Register(hook.Provider[Engine, Engine, runquery.Signals]{OfStore: func(e *Engine) runquery.Signals { return signalControl{e} }})
-}
-
-// signalControl implements runquery.Signals.
-type signalControl struct{ *Engine }
-
-func (e signalControl) ReadUnread(ctx context.Context, id string) (runquery.SignalGroups, error) {
+func (e engineControl) ReadUnread(ctx context.Context, id string) (runquery.SignalGroups, error) {
 	r, _, err := e.inspect(ctx, id)
 	if err != nil {
 		return nil, err
@@ -27,7 +19,7 @@ func (e signalControl) ReadUnread(ctx context.Context, id string) (runquery.Sign
 }
 
 // Discard compares the token in each attempt to commit, so that it cannot drop a signal that arrives after the comparison.
-func (e signalControl) Discard(ctx context.Context, id, name, token string) (foundAny bool, _ error) {
+func (e engineControl) Discard(ctx context.Context, id, name, token string) (foundAny bool, _ error) {
 	ctx, err := validateIDAndContext(ctx, id)
 	err = cmp.Or(err, validateName("name", name))
 	if err != nil {

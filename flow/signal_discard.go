@@ -19,7 +19,7 @@ import (
 // Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if an argument is invalid or ctx
 // has an open transaction.
 func (e *Engine) DiscardSignals(ctx context.Context, id, name string) error {
-	_, err := signalControl{e}.Discard(ctx, id, name, "")
+	_, err := engineControl{e}.Discard(ctx, id, name, "")
 	return err
 }
 

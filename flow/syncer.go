@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/base/wait"
@@ -153,7 +154,7 @@ func (w *syncerRegistry) poll(ctx context.Context, q *queue) {
 // readVersions returns the version of each of the runs that exists.
 func (q *queue) readVersions(ctx context.Context, ids []string) (map[string]int64, error) {
 	query := document.Query{Filter: document.AnyID(ids), Fields: rawbson.Op("version", 1), Hint: document.OnlyID}
-	docs, err := internalsOfStore(q.runs).Find(ctx, query)
+	docs, err := admin.FlowSupportOf(q.runs).Find(ctx, query)
 	versions := make(map[string]int64, len(docs))
 	for _, doc := range docs {
 		versions[rawbson.String(doc.Lookup("_id"))], _ = rawbson.WholeNumber(doc.Lookup("version"))

@@ -17,8 +17,6 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-var workerTransactionOf = hook.Lookup[outbox.Store, outbox.Bus, hook.WorkerTransaction]().OfStore
-
 // maxUnexplainedAborts limits the retries of a transaction that the server has aborted although the step's function
 // returned no error. A failover causes one such abort, and a function that ignores an error causes them forever.
 const maxUnexplainedAborts = 5
@@ -52,7 +50,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	var cp *checkpoint
 	var fnErr, insertErr error
 	aborts, known := 0, a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
-	err := workerTransactionOf(a.transactions)(ctx, func(ctx context.Context) error {
+	err := hook.WorkerTransaction(ctx, a.transactions, func(ctx context.Context) error {
 		// If cp is set, the function succeeded in the previous try. Count that try if the insert of cp found the transaction aborted, or if the
 		// commit failed. Such retries need a limit, because a function that swallows a server error causes them forever.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {

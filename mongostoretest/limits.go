@@ -15,7 +15,6 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
@@ -23,8 +22,6 @@ import (
 
 // This file inspects the limits of a flow.Engine. The limits are executions in a separate store. A limit's timer becomes due when a ticket
 // has changed, or when its rate allows further starts.
-
-var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
 // limitedQueue holds the two stores of a queue that has limits: that of its runs, and that of its limits.
 type limitedQueue struct {
@@ -55,7 +52,7 @@ func limitedQueuesOf(ctx context.Context, relays []Relay) (queues []limitedQueue
 
 // waitingTickets returns, by run, the number of tickets that wait for a slot. It leaves out paused runs.
 func waitingTickets(ctx context.Context, runs *mongostore.Store) (map[string]int, error) {
-	docs, err := flowSupportOf(runs).Find(ctx, document.Query{
+	docs, err := admin.FlowSupportOf(runs).Find(ctx, document.Query{
 		Filter: bson.D{
 			{Key: indexes.OldestTickets.PartialField, Value: rawbson.Op("$exists", true)},
 			{Key: "paused_at", Value: rawbson.Op("$exists", false)},

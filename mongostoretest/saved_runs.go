@@ -122,10 +122,17 @@ func isRunOfUser(text json.RawMessage) bool {
 	return json.Unmarshal(text, &run) != nil || !runformat.IsCron(run.Snapshot.ID, run.Snapshot.DefinitionID, run.Snapshot.Input)
 }
 
-func savedRunsOf(tb testing.TB, e *flow.Engine) hook.SavedRuns {
+// savedRuns is the part of a flow.Engine that SaveRuns and CheckRuns use. The methods are documented on their implementations, in
+// saved_runs.go of package flow.
+type savedRuns interface {
+	ReadUnfinished(ctx context.Context) ([]any, error)
+	CheckSaved(ctx context.Context, text []byte) error
+}
+
+func savedRunsOf(tb testing.TB, e *flow.Engine) savedRuns {
 	tb.Helper()
 	if e == nil {
 		tb.Fatalf("mongostoretest: the engine is nil; pass the result of flow.New, with your workflows registered")
 	}
-	return hook.Lookup[flow.Engine, flow.Engine, hook.SavedRuns]().OfStore(e)
+	return hook.SavedRuns(e).(savedRuns)
 }

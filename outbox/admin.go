@@ -26,11 +26,11 @@ type adminQueries struct {
 }
 
 func init() {
-	type queries = hook.DeliveryQueries[mongostore.Clock, Delivery, Page, ListOptions, StuckOptions]
-	hook.Register(hook.Provider[Store, Bus, queries]{
-		OfStore:  func(s *Store) queries { return adminQueries{s, nil} },
-		OfRunner: func(b *Bus) (*Store, queries) { return b.store, adminQueries{b.store, b} },
-	})
+	hook.DeliveryQueries = func(store any) any { return adminQueries{store.(*Store), nil} }
+	hook.BusQueries = func(bus any) (any, any) {
+		b := bus.(*Bus)
+		return b.store, adminQueries{b.store, b}
+	}
 }
 
 func (q adminQueries) Clock() mongostore.Clock { return q.cfg.Clock }

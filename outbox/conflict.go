@@ -28,11 +28,10 @@ const (
 )
 
 func init() {
-	hook.Register(hook.Provider[Store, Bus, hook.WorkerTransaction]{OfStore: func(s *Store) hook.WorkerTransaction {
-		return func(ctx context.Context, fn func(context.Context) error) error {
-			return s.joinOrTransact(ctx, txnRetries{store: s, holdsWorker: true}, fn)
-		}
-	}})
+	hook.WorkerTransaction = func(ctx context.Context, store any, fn func(context.Context) error) error {
+		s := store.(*Store)
+		return s.joinOrTransact(ctx, txnRetries{store: s, holdsWorker: true}, fn)
+	}
 }
 
 func isWriteConflict(err error) bool { return mongox.HasCode(err, mongox.CodeWriteConflict) }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/runs/runquery"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
@@ -77,7 +77,7 @@ func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opt
 func (x *executionBackend) checkStart(old mongostore.Summary, workflow string, opts flow.StartOptions) error {
 	a := x.app
 	exists := a.nameItem(old.ID) + " already exists and is " + old.Status + ", so nothing is started"
-	support := hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore(x.Store)
+	support := admin.FlowSupportOf(x.Store)
 	switch err := support.ValidateLabels("-label", opts.Labels); {
 	case err != nil:
 		return err

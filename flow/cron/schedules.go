@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path"
 	"strings"
 	"time"
@@ -31,13 +32,22 @@ type Spec struct {
 // Schedules is a set of schedules that start runs of one workflow, such as one schedule for each customer. It is safe for concurrent use.
 type Schedules struct {
 	engine   *flow.Engine
-	support  hook.CronSupport[flow.Context]
+	support  engineSupport
 	name     string
 	own      *flow.Workflow[json.RawMessage, json.RawMessage] // raw JSON bypasses Config.Codec, so that the tools can read it
 	startRun func(ctx context.Context, id string, at time.Time) error
 }
 
-var supportOf = hook.Lookup[flow.Engine, flow.Engine, hook.CronSupport[flow.Context]]().OfStore
+// engineSupport is the part of a flow.Engine that this package needs beyond the public API. The methods are documented on their
+// implementations, in cron_support.go of package flow.
+type engineSupport interface {
+	Logger() *slog.Logger
+	HasWorkflow(w any) bool
+	Step(c *flow.Context, name string, fn func(context.Context) (bool, error)) (bool, error)
+	AwaitSignal(c *flow.Context, name, signal string, until time.Time) error
+	TakeSignals(c *flow.Context, take func(unread []runformat.Signal, readAt time.Time) (taken int)) error
+	BlockIf(c *flow.Context, err error)
+}
 
 // maxNameBytes applies to a name, an ID and a zone. It leaves space for the time in a run ID.
 const maxNameBytes = 400
@@ -58,7 +68,7 @@ const maxNameBytes = 400
 func Register[In, Out any](
 	e *flow.Engine, name string, w *flow.Workflow[In, Out], in func(id string, at time.Time) (In, flow.StartOptions),
 ) *Schedules {
-	s := &Schedules{engine: e, support: supportOf(e), name: name}
+	s := &Schedules{engine: e, support: hook.CronSupport(e).(engineSupport), name: name}
 	switch err := validateName("name", name); {
 	case err != nil:
 		panic(fmt.Sprintf("cron: Register: %v", err))

@@ -20,17 +20,6 @@ type (
 	NameCount = hook.NameCount
 	// Leased is an execution that a relay is working on.
 	Leased = hook.Leased[mongostore.Summary, mongostore.Entry]
-	// Queries are the admin queries that both stores have.
-	Queries = hook.Queries[mongostore.Clock]
-
-	executionQueries = hook.ExecutionQueries[mongostore.Store, mongostore.Clock, mongostore.Stats, mongostore.PurgeOptions,
-		mongostore.Summary, mongostore.Entry, mongostore.Page, mongostore.Inspection, mongostore.Stuck, mongostore.DeadLetter]
-	deliveryQueries = hook.DeliveryQueries[mongostore.Clock, outbox.Delivery, outbox.Page, outbox.ListOptions, outbox.StuckOptions]
-)
-
-var (
-	executionQueryProvider = hook.Lookup[mongostore.Store, mongostore.Relay, executionQueries]()
-	deliveryQueryProvider  = hook.Lookup[outbox.Store, outbox.Bus, deliveryQueries]()
 )
 
 // Executions is an execution store with its admin queries.
@@ -50,13 +39,13 @@ func ForStore(store *mongostore.Store) *Executions {
 	if store == nil {
 		return nil
 	}
-	return &Executions{store, executionQueryProvider.OfStore(store)}
+	return &Executions{store, hook.ExecutionQueries(store).(executionQueries)}
 }
 
 // ForRelay returns the store of relay with its admin queries.
 func ForRelay(relay *mongostore.Relay) *Executions {
-	store, queries := executionQueryProvider.OfRunner(relay)
-	return &Executions{store, queries}
+	store, queries := hook.RelayQueries(relay)
+	return &Executions{store.(*mongostore.Store), queries.(executionQueries)}
 }
 
 // ForOutbox wraps an outbox store to expose its internal queries. It returns nil if store is nil.
@@ -64,13 +53,13 @@ func ForOutbox(store *outbox.Store) *Deliveries {
 	if store == nil {
 		return nil
 	}
-	return &Deliveries{store, deliveryQueryProvider.OfStore(store)}
+	return &Deliveries{store, hook.DeliveryQueries(store).(deliveryQueries)}
 }
 
 // ForBus wraps the store of an outbox bus to expose internal queries, including those that need the handlers.
 func ForBus(bus *outbox.Bus) *Deliveries {
-	store, queries := deliveryQueryProvider.OfRunner(bus)
-	return &Deliveries{store, queries}
+	store, queries := hook.BusQueries(bus)
+	return &Deliveries{store.(*outbox.Store), queries.(deliveryQueries)}
 }
 
 // KeepStoredSettings returns a context for tools, whose Config is not that of the application. With it, Setup and Shard do not overwrite

@@ -8,11 +8,8 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
-
-var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, hook.FlowSupport[mongostore.Store, mongostore.Config]]().OfStore
 
 // IsRetrying reports whether a run is blocked or has a step to retry. It is also true while the next attempt executes, when the run's
 // status is not RETRYING.
@@ -46,7 +43,7 @@ func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.
 		return "", false, nil
 	}
 	origin, _ := e.Origin()
-	queue, err := flowSupportOf(origin).Queue(runformat.Parse(run.Data).Parent.Queue) // the default queue if the snapshot is damaged
+	queue, err := FlowSupportOf(origin).Queue(runformat.Parse(run.Data).Parent.Queue) // the default queue if the snapshot is damaged
 	if err != nil {
 		return "", false, err
 	}
@@ -94,7 +91,7 @@ func BlockageOf(in *mongostore.Inspection) Blockage {
 // queue. That store always has the default codec, so HasCustomCodec compares it with the codec of the application's store.
 func (e *Executions) HasCustomCodec() bool {
 	origin, _ := e.Origin()
-	return flowSupportOf(origin).Config().Codec != flowSupportOf(e.Store).Config().Codec
+	return FlowSupportOf(origin).Config().Codec != FlowSupportOf(e.Store).Config().Codec
 }
 
 // CancelsChildren reports whether an entry of a run is the event with which an engine cancels its children after Terminate.

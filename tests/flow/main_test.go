@@ -19,7 +19,9 @@ import (
 func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // internalsOf returns the settings and the state of an engine that its API does not expose.
-var internalsOf = hook.Lookup[flow.Engine, flow.Engine, hook.EngineInternals[mongostore.OutboxEntry]]().OfStore
+func internalsOf(e *flow.Engine) hook.Internals[mongostore.OutboxEntry] {
+	return hook.EngineInternals(e).(hook.Internals[mongostore.OutboxEntry])
+}
 
 // waitForSlowWrites keeps a shutdown from ending the write of an outcome on a busy machine.
 func waitForSlowWrites(e *flow.Engine) { *internalsOf(e).ExtraWriteTime = time.Minute }

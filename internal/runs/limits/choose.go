@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -25,7 +26,7 @@ const (
 // ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. It writes
 // nothing to the database; the pass commits the result.
 type ticketChooser struct {
-	runStore               storeInternals
+	runStore               admin.FlowSupport
 	limit                  *limitState
 	usage                  *limitUsage
 	now                    time.Time

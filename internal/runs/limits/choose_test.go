@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -55,12 +56,12 @@ func TestHolderThatStillWaitsBringsNoYoungerTicketIntoItsRound(t *testing.T) {
 	require.Equal(t, []holder{{Ticket: nextInTurn.ID, Run: "r", Key: "a", Version: 7}}, w.choose(t, runs))
 }
 
-func newIndexedRuns(t *testing.T) storeInternals {
-	open := func(client *mongo.Client, db string) storeInternals {
+func newIndexedRuns(t *testing.T) admin.FlowSupport {
+	open := func(client *mongo.Client, db string) admin.FlowSupport {
 		store, err := mongostore.New(client, mongostore.Config{Database: db, OpTimeout: mongotest.Timeout})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, store.Close(context.Background())) })
-		return internalsOf(store)
+		return admin.FlowSupportOf(store)
 	}
 	return open(mongotest.Standalone(t).IndexedDatabase(t, "tickets", func(client *mongo.Client, db string) {
 		runs := open(client, db)
@@ -162,7 +163,7 @@ func (w *world) addTickets(r *worldRun) {
 	}
 }
 
-func (w *world) store(t *testing.T, runs storeInternals) {
+func (w *world) store(t *testing.T, runs admin.FlowSupport) {
 	docs := []bson.M{{"_id": "without a ticket"}}
 	for _, r := range w.runs {
 		doc := bson.M{"_id": r.id, "version": 7, "status": runformat.Waiting, "tickets": bson.Raw(Field(r.tickets))}
@@ -179,7 +180,7 @@ func (w *world) store(t *testing.T, runs storeInternals) {
 }
 
 // choose makes the choice of a pass, and adds it to the holders.
-func (w *world) choose(t *testing.T, runs storeInternals) []holder {
+func (w *world) choose(t *testing.T, runs admin.FlowSupport) []holder {
 	others, err := runs.Find(t.Context(), waiterFilter{limitName: "l"}.otherTicketsQuery(1))
 	require.NoError(t, err)
 	c := &ticketChooser{

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
 )
@@ -102,7 +103,7 @@ func startsField(stamp int64, s startCountsByTime) bson.D {
 func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error {
 	for writes := range slices.Chunk(writes, maxKeysPerRead) {
 		ctx, cancel := s.runStore.WithOpTimeout(ctx)
-		_, err := internalsOf(s.limitStore).Executions().BulkWrite(ctx, writes)
+		_, err := admin.FlowSupportOf(s.limitStore).Executions().BulkWrite(ctx, writes)
 		if cancel(); err != nil {
 			return fmt.Errorf("flow: write the records of a limit: %w", err)
 		}
@@ -126,7 +127,7 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 	}
 	ctx, cancel := rs.set.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	reader, err := internalsOf(rs.set.limitStore).LatestReader(ctx)
+	reader, err := admin.FlowSupportOf(rs.set.limitStore).LatestReader(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -12,23 +12,19 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-type storeInternals = hook.FlowSupport[mongostore.Store, mongostore.Config]
-
-var internalsOf = hook.Lookup[mongostore.Store, mongostore.Relay, storeInternals]().OfStore
-
 // Set reads and changes the limits of one queue of runs. It is safe for concurrent use.
 type Set struct {
 	nudger
-	runStore   storeInternals
+	runStore   admin.FlowSupport
 	limitStore *mongostore.Store
 	thresholds splitThresholds
 	cfg        mongostore.Config
@@ -38,7 +34,7 @@ type Set struct {
 // Open returns the limits of the queue whose runs are in the given store. It does no network I/O, and returns the same Set
 // for the same store. Returns ErrInvalid if the names of the collections would be too long.
 func Open(runs *mongostore.Store) (*Set, error) {
-	queue := internalsOf(runs)
+	queue := admin.FlowSupportOf(runs)
 	store, err := queue.Limits()
 	if err != nil {
 		return nil, err
@@ -50,14 +46,14 @@ func Open(runs *mongostore.Store) (*Set, error) {
 			s.log.Warn("flow: failed to nudge a limit; its tickets wait for the next poll", "limit", limit, "error", err)
 		}
 	}
-	return internalsOf(store).InstallFlusher(s).(*Set), nil
+	return admin.FlowSupportOf(store).InstallFlusher(s).(*Set), nil
 }
 
 // storeNudge makes the limit's timer due. released lists the holders whose tickets have been removed. If the limit is split, storeNudge
 // first stores a recheck record for each of them. A pass checks only a few of the holders that are in records, so without a recheck a freed
 // slot could stay unused for hours.
 func (s *Set) storeNudge(ctx context.Context, name string, released []holder) error {
-	store := internalsOf(s.limitStore)
+	store := admin.FlowSupportOf(s.limitStore)
 	if len(released) > 0 {
 		if isNudged, err := store.Nudge(ctx, name, bson.E{Key: "status", Value: rawbson.Op("$ne", statusSplit)}); isNudged || err != nil {
 			return err
@@ -207,7 +203,7 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 // readLimitStatuses returns the status of each stored limit, by name.
 func (s *Set) readLimitStatuses(ctx context.Context) (map[string]string, error) {
 	query := document.Query{Filter: rawbson.Op("_id", rawbson.Op("$gt", "")), Fields: projectionOf("status")}
-	docs, err := internalsOf(s.limitStore).Find(ctx, query)
+	docs, err := admin.FlowSupportOf(s.limitStore).Find(ctx, query)
 	if err != nil {
 		return nil, fmt.Errorf("flow: list the limits: %w", err)
 	}

@@ -13,18 +13,18 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/storage/hook"
 )
 
 // Store reads and writes the checkpoints of a queue. Concurrent calls share commands.
 type Store struct {
 	Coll         *mongox.DurableCollection
 	runs         *mongostore.Store
-	support      hook.FlowSupport[mongostore.Store, mongostore.Config]
+	support      admin.FlowSupport
 	usesMajority bool
 	inserts      *batch.Group[bson.Raw, bool]
 	series       *batch.Group[[]bson.Raw, struct{}]
@@ -34,7 +34,7 @@ type Store struct {
 }
 
 // NewStore returns the store for the queue that has the given runs.
-func NewStore(runs *mongostore.Store, support hook.FlowSupport[mongostore.Store, mongostore.Config]) *Store {
+func NewStore(runs *mongostore.Store, support admin.FlowSupport) *Store {
 	s := &Store{Coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
 	cfg := batch.Config{WithTimeout: support.WithOpTimeout, PrefersLargeBatches: true}
 	s.series = batch.New(batch.OrderedInserts{Coll: s.Coll}, cfg)

@@ -19,23 +19,20 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-type flowSupport = hook.FlowSupport[mongostore.Store, mongostore.Config]
-
-var flowSupportOf = hook.Lookup[mongostore.Store, mongostore.Relay, flowSupport]().OfStore
-
 // Queue reads the runs of one queue. It is safe for concurrent use.
 type Queue struct {
 	store          *admin.Executions
-	storeInternals flowSupport
+	storeInternals admin.FlowSupport
 }
 
 // Open returns the Queue for a store, without network I/O. store must be the result of flow.Engine.Store.
-func Open(store *mongostore.Store) *Queue { return &Queue{admin.ForStore(store), flowSupportOf(store)} }
+func Open(store *mongostore.Store) *Queue {
+	return &Queue{admin.ForStore(store), admin.FlowSupportOf(store)}
+}
 
 // CreateIndexes builds the indexes that the queries on runs need. It returns the same errors as mongostore.Store.Setup.
 func (q *Queue) CreateIndexes(ctx context.Context) error {

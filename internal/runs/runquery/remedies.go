@@ -190,7 +190,6 @@ type Control interface {
 	CheckSnapshot(id string, snapshot []byte) error
 }
 
-// ControlOf returns the Control of a *flow.Engine, and panics for any other type. It is generic because importing flow would be a cycle.
-func ControlOf[Engine any](engine *Engine) Control {
-	return hook.Lookup[Engine, Engine, Control]().OfStore(engine)
-}
+// ControlOf returns the Control of a *flow.Engine, and panics for any other type. It cannot name that type, because flow imports
+// this package.
+func ControlOf(engine any) Control { return hook.EngineControl(engine).(Control) }

@@ -55,6 +55,4 @@ type Signals interface {
 }
 
 // SignalsOf returns the Signals of a *flow.Engine, as ControlOf returns its Control.
-func SignalsOf[Engine any](engine *Engine) Signals {
-	return hook.Lookup[Engine, Engine, Signals]().OfStore(engine)
-}
+func SignalsOf(engine any) Signals { return hook.EngineControl(engine).(Signals) }

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// EngineInternals is the part of a flow.Engine that only the tests in tests/flow use. The pointers refer to the engine's
+// Internals is the part of a flow.Engine that only the tests in tests/flow use. The pointers refer to the engine's
 // settings. No lock guards those, so change them only while the engine is idle.
-type EngineInternals[Event any] struct {
+type Internals[Event any] struct {
 	TimeSlice            *time.Duration // after this time, an activation ends early
 	MaxWatchInterval     *time.Duration // how often a long activation reads its run and stores its state
 	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
@@ -24,11 +24,4 @@ type EngineInternals[Event any] struct {
 	Activate func(ctx context.Context, event Event) error
 	// ReadVersions reads the versions of runs, as the engine's poll does for runs that wait for a slot or have an interruptible step.
 	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
-}
-
-// SavedRuns is the part of a flow.Engine that mongostoretest.SaveRuns and CheckRuns use. The methods are documented on their
-// implementations, in saved_runs.go of package flow.
-type SavedRuns interface {
-	ReadUnfinished(ctx context.Context) ([]any, error)
-	CheckSaved(ctx context.Context, text []byte) error
 }

@@ -1,40 +1,42 @@
 // Package hook lets other packages of this module call unexported code of packages mongostore, outbox and flow, without adding that
-// code to the public API. The owner of the code calls [Register] from init, and a user calls [Lookup] with the same type arguments:
+// code to the public API.
 //
-//	supportOf := hook.Lookup[flow.Engine, flow.Engine, hook.CronSupport[flow.Context]]().OfStore
-//	logger := supportOf(engine).Logger()
+// The owner of the code sets a variable of this package from init. The variables use any, because importing the owners would be an
+// import cycle. The user of a variable declares an interface with the real types, and asserts it once:
 //
-// Importing the owners would be an import cycle, so hook takes their types as type parameters.
+//	func FlowSupportOf(store *mongostore.Store) FlowSupport { return hook.FlowSupport(store).(FlowSupport) }
+//
+// To expose another method, write it on the owner's type and add it to that interface.
 package hook
 
-import (
-	"context"
-	"reflect"
+import "context"
+
+// Package mongostore sets these, and package admin uses them.
+var (
+	ExecutionQueries func(store any) (queries any)
+	RelayQueries     func(relay any) (store, queries any)
+	FlowSupport      func(store any) (support any)
 )
 
-// Provider gives the monitor and other tools access to a store's unexported queries. OfStore takes the store.
-// OfRunner takes the store's mongostore.Relay or outbox.Bus, and also returns the store.
-type Provider[Store, Runner, Queries any] struct {
-	OfStore  func(*Store) Queries
-	OfRunner func(*Runner) (*Store, Queries)
-}
+// Package outbox sets these, and package admin uses them.
+var (
+	DeliveryQueries func(store any) (queries any)
+	BusQueries      func(bus any) (store, queries any)
+)
 
-// providersByType holds each registered Provider. It is written only during package initialization.
-var providersByType = map[reflect.Type]any{}
+// WorkerTransaction runs fn in a transaction of an *outbox.Store, like its method Transaction. If write conflicts or an overload persist,
+// it stops retrying and returns an error made by runner.Postpone, so that the caller can free its worker and try again later. Package
+// outbox sets it, and package flow uses it.
+var WorkerTransaction func(ctx context.Context, store any, fn func(context.Context) error) error
 
-// Register makes p available to Lookup. Each store package calls it from init.
-func Register[Store, Runner, Queries any](p Provider[Store, Runner, Queries]) {
-	providersByType[reflect.TypeOf(p)] = p
-}
+// Package flow sets these.
+var (
+	EngineControl func(engine any) (control any) // for package runquery
+	CronSupport   func(engine any) (support any) // for package cron
+	SavedRuns     func(engine any) (runs any)    // for package mongostoretest
 
-// Lookup returns the provider that was registered with these type arguments, and panics if there is none.
-func Lookup[Store, Runner, Queries any]() Provider[Store, Runner, Queries] {
-	return providersByType[reflect.TypeFor[Provider[Store, Runner, Queries]]()].(Provider[Store, Runner, Queries])
-}
-
-// WorkerTransaction runs fn in a transaction, like outbox.Store.Transaction. If write conflicts or an overload persist, it stops
-// retrying and returns an error made by runner.Postpone, so that the caller can free its worker and try again later.
-type WorkerTransaction func(ctx context.Context, fn func(context.Context) error) error
+	EngineInternals func(engine any) (internals any) // for tests/flow
+)
 
 type keepSettingsKey struct{}
 

@@ -1,0 +1,59 @@
+package admin
+
+import (
+	"context"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/hook"
+)
+
+// FlowSupportOf returns the unexported methods of store on which package flow is built.
+func FlowSupportOf(store *mongostore.Store) FlowSupport { return hook.FlowSupport(store).(FlowSupport) }
+
+// FlowSupport is the part of a mongostore.Store that only package flow and its tools use. The methods are documented on their
+// implementations, in flow_support.go of package mongostore.
+type FlowSupport interface {
+	RunLeases
+	Queue(name string) (*mongostore.Store, error)
+	Origin() (*mongostore.Store, string)
+	Config() mongostore.Config
+	HasCustomClock() bool
+	Executions() *mongox.DurableCollection
+	Checkpoints() *mongox.DurableCollection
+	Counters() *mongox.DurableCollection
+	Find(ctx context.Context, q document.Query) ([]bson.Raw, error)
+	InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook
+	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
+	Encode(id, field string, v any) (data []byte, isJSON bool, err error)
+	Decode(data []byte, isJSON bool, v any) error
+	Carry(ctx context.Context, id string) map[string]string
+	ValidateLabels(field string, labels map[string]string) error
+	WrapSetupError(coll *mongox.DurableCollection, err error) error
+
+	// For concurrency and rate limits.
+	Limits() (*mongostore.Store, error)
+	FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error)
+	LatestReader(ctx context.Context) (*mongo.Collection, error)
+	CommitUnlessLeased(ctx context.Context, run mongostore.Execution) error
+	Nudge(ctx context.Context, id string, conditions ...bson.E) (isNudged bool, _ error)
+	InstallFlusher(f hook.Flusher) hook.Flusher
+	WakeDrain(relay *mongostore.Relay)
+}
+
+// RunLeases lets package flow check and commit a run in ways that depend on the run's lease or pause.
+type RunLeases interface {
+	LoadHandedOver(ctx context.Context, id string, run mongostore.Execution) (byConfigClock, bySystemClock time.Time, ok bool)
+	LoadCurrent(ctx context.Context, id string, run mongostore.Execution) error
+	CheckRun(ctx context.Context, run mongostore.Execution) (hook.RunState, error)
+	DeleteIfUnchanged(ctx context.Context, run mongostore.Execution) (isDeleted bool, _ error)
+	WasBuried(event mongostore.OutboxEntry) bool
+	CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error)
+	CommitWhilePaused(ctx context.Context, run mongostore.Execution, changes *mongostore.Changes) error
+	CommitUnderLease(ctx context.Context, run mongostore.Execution, token string, restartsAttemptCount bool) error
+}
