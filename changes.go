@@ -115,7 +115,7 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 		return nil, err
 	}
 	if run, ok := exe.(document.Run); ok {
-		c.Tickets, c.Run = run.TicketsField(), run.RunField(s.origin.name)
+		c.Tickets, c.Run = run.TicketsField(), run.RunField(s.flow.origin.name)
 	}
 	if c.Data, err = s.encodeSnapshot(h, exe); err != nil {
 		return nil, err

@@ -202,7 +202,7 @@ func (s *Store) Purge(ctx context.Context, opts PurgeOptions) (int64, error) {
 // callPurgeHook passes a batch to the hook with which package flow deletes the checkpoints of purged runs, if the store
 // has that hook. It returns the function to call after the batch has been deleted.
 func (s *Store) callPurgeHook(ctx context.Context, docs []bson.Raw) (afterDelete func(context.Context) error, err error) {
-	h := s.purgeHook.Load()
+	h := s.flow.purgeHook.Load()
 	if h == nil {
 		return func(context.Context) error { return nil }, nil
 	}
@@ -274,7 +274,7 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 // pending work, those that the hook keeps, and children that their parent still needs.
 func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), s.documentRules.MustNotPurge)
-	if h := s.purgeHook.Load(); h != nil {
+	if h := s.flow.purgeHook.Load(); h != nil {
 		kept, err := (*h).SelectKept(ctx, documentIDs(docs))
 		if err != nil {
 			return nil, err

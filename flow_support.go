@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -22,6 +23,22 @@ import (
 
 // Package flow keeps each queue of runs in a store of its own, which is derived from the user's store. In a
 // shared collection, the user's relay would take the runs' events and timers.
+
+// flowState is the part of a Store that only package flow sets.
+type flowState struct {
+	derived derivedStores
+
+	// These fields are set only in a store that holds the runs of a queue.
+	origin              queueOrigin
+	purgeHook           atomic.Pointer[hook.PurgeHook]
+	minClaimInterval    time.Duration // a relay's claims start at least this far apart
+	handlersEndWithAck  bool          // a handler does no more work after the commit that acks its event, so that commit may end the lease
+	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
+
+	// These fields are set only in a store that holds the limits of a queue.
+	holdsLimits bool
+	flusher     atomic.Pointer[hook.Flusher]
+}
 
 // derivedStores holds the stores that were derived from one Store. The engines of a queue share a store, so that
 // they wake each other without the server.
@@ -61,9 +78,9 @@ const queueClaimInterval = 10 * time.Millisecond
 func (f flowSupport) Queue(name string) (*Store, error) {
 	return f.derive(runformat.QueuePrefix(name), "checkpoints", func(queue *Store) {
 		queue.documentRules.CountsEveryAttempt = true // Cancel relies on the count to know that no engine has begun a step
-		queue.minClaimInterval, queue.finishesAwaitBursts, queue.handlersEndWithAck = queueClaimInterval, true, true
+		queue.flow.minClaimInterval, queue.flow.finishesAwaitBursts, queue.flow.handlersEndWithAck = queueClaimInterval, true, true
 		queue.initBatchers(batch.Config{PrefersLargeBatches: true})
-		queue.origin = queueOrigin{f.Store, name}
+		queue.flow.origin = queueOrigin{f.Store, name}
 	})
 }
 
@@ -71,14 +88,14 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 // because earlier releases would mistake them for runs, and their timers would have to wait for workers that are busy
 // with runs.
 func (f flowSupport) Limits() (*Store, error) {
-	return f.derive(runformat.LimitsPrefix, "executions", func(limits *Store) { limits.holdsLimits = true })
+	return f.derive(runformat.LimitsPrefix, "executions", func(limits *Store) { limits.flow.holdsLimits = true })
 }
 
 // derive returns the store whose prefix is this store's plus prefix. It calls adjust if it creates that store.
 func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store)) (*Store, error) {
-	f.derived.mu.Lock()
-	defer f.derived.mu.Unlock()
-	if store := f.derived.byPrefix[prefix]; store != nil {
+	f.flow.derived.mu.Lock()
+	defer f.flow.derived.mu.Unlock()
+	if store := f.flow.derived.byPrefix[prefix]; store != nil {
 		return store, nil
 	}
 	cfg := Config{
@@ -99,10 +116,10 @@ func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store
 		return nil, err
 	}
 	adjust(store)
-	if f.derived.byPrefix == nil {
-		f.derived.byPrefix = map[string]*Store{}
+	if f.flow.derived.byPrefix == nil {
+		f.flow.derived.byPrefix = map[string]*Store{}
 	}
-	f.derived.byPrefix[prefix] = store
+	f.flow.derived.byPrefix[prefix] = store
 	return store, nil
 }
 
@@ -117,7 +134,7 @@ func (c microsecondClock) Now() time.Time {
 
 // Origin returns the store from which this store was derived, and the queue's name. The store is nil if this
 // store does not hold runs.
-func (q adminQueries) Origin() (*Store, string) { return q.origin.store, q.origin.name }
+func (q adminQueries) Origin() (*Store, string) { return q.flow.origin.store, q.flow.origin.name }
 
 // Origin is adminQueries.Origin.
 func (f flowSupport) Origin() (*Store, string) { return adminQueries(f).Origin() }
@@ -141,8 +158,8 @@ func (f flowSupport) Counters() *mongox.DurableCollection { return f.counters }
 
 // InstallPurgeHook makes Purge call h, unless the store has a hook already. It returns the store's hook.
 func (f flowSupport) InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook {
-	f.purgeHook.CompareAndSwap(nil, &h)
-	return *f.purgeHook.Load()
+	f.flow.purgeHook.CompareAndSwap(nil, &h)
+	return *f.flow.purgeHook.Load()
 }
 
 // WithOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
@@ -324,8 +341,8 @@ func (f flowSupport) Nudge(ctx context.Context, id string, conditions ...bson.E)
 
 // InstallFlusher makes Close wait for flusher, unless the store has one already. It returns the store's flusher.
 func (f flowSupport) InstallFlusher(flusher hook.Flusher) hook.Flusher {
-	f.flusher.CompareAndSwap(nil, &flusher)
-	return *f.flusher.Load()
+	f.flow.flusher.CompareAndSwap(nil, &flusher)
+	return *f.flow.flusher.Load()
 }
 
 // WakeDrain makes a Drain of relay look for new work although its handlers are still running.

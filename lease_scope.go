@@ -169,7 +169,7 @@ func (sc *leaseScope) acksAllEvents(acks document.Acks) bool {
 // working, and without the lease a second relay could start a handler for the same execution meanwhile.
 func (sc *leaseScope) mayEndLease(c *document.Contents) bool {
 	addsNothing := len(c.Emits)+len(c.Spawns)+len(c.Timers) == 0
-	return c.Acks.CoversAllPending && addsNothing && sc.store.handlersEndWithAck && sc.lease.numEntries() == 1
+	return c.Acks.CoversAllPending && addsNothing && sc.store.flow.handlersEndWithAck && sc.lease.numEntries() == 1
 }
 
 // leaseEndedByCommit reports whether a handler's commit has surely removed the lease, and whether a commit whose reply

@@ -200,7 +200,7 @@ func (s *Store) NewRelay(h Handlers, cfg RelayConfig) (*Relay, error) {
 	scheduling := runner.Config{
 		Workers: cfg.Workers, Batch: cfg.Batch, PollEvery: cfg.PollEvery, LeaseFor: cfg.LeaseFor, StopTimeout: cfg.StopTimeout,
 		StuckAfter: cfg.StuckAfter, Now: s.cfg.Clock.Now, Suspects: &s.crashSuspects, ErrLost: ErrLeaseLost, Logger: s.cfg.Logger, IdleDelay: r.idleSleepDuration,
-		MinClaimInterval: s.minClaimInterval,
+		MinClaimInterval: s.flow.minClaimInterval,
 	}
 	r.runner = runner.New[*Lease](relayLeaseSource{r}, scheduling)
 	r.leaseFinisher.init(s, r.runner.RetryPeriod)

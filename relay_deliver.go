@@ -176,7 +176,7 @@ func (r *Relay) reuseLeaseForNewEntries(sc *leaseScope, handled []document.Key) 
 	// A wakeup normally shows that a commit has added entries, but commits send no wakeups to a relay in Drain. When the
 	// timer of a flow run fires, its handler commits the event that continues the run. Assume that event even without a
 	// wakeup, or Drain would need a second claim for each timer.
-	if hasWokenRun := r.store.handlersEndWithAck && len(l.Timers) > 0 && sc.hasHandlerCommitted(); wakeups == 0 && !hasWokenRun {
+	if hasWokenRun := r.store.flow.handlersEndWithAck && len(l.Timers) > 0 && sc.hasHandlerCommitted(); wakeups == 0 && !hasWokenRun {
 		return nil
 	}
 	next, cached := sc.copyLeaseWithCommittedEvents(wakeups)

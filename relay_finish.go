@@ -44,7 +44,7 @@ const maxLeasesPerFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store, retryPeriod func() time.Duration) {
 	f.store, f.retryPeriod = s, retryPeriod
-	f.Send, f.MaxBatch, f.AwaitsBursts = f.sendBatch, maxLeasesPerFinishBatch, s.finishesAwaitBursts
+	f.Send, f.MaxBatch, f.AwaitsBursts = f.sendBatch, maxLeasesPerFinishBatch, s.flow.finishesAwaitBursts
 	f.OverdueAfter = func() time.Duration { return max(s.cfg.OpTimeout/8, s.claims.timeoutForLockWaitAndWrite()) }
 }
 

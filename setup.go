@@ -256,7 +256,7 @@ func (s *Store) reportIfUnreadable(doc bson.Raw) {
 }
 
 func (s *Store) requiredIndexes() []indexes.Spec {
-	if s.holdsLimits {
+	if s.flow.holdsLimits {
 		return indexes.Limits
 	}
 	if !s.cfg.ClaimByDefinition {

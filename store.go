@@ -19,7 +19,6 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/sequence"
@@ -56,21 +55,11 @@ type Store struct {
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
 	claims              claimState
 	busyExecutions      busyExecutions
-	crashSuspects       runner.Suspects // executions whose handler may have crashed a process; shared by the store's relays
-	rateLimitedLog      *slog.Logger    // for warnings that could occur on every commit
-	derived             derivedStores   // the stores that package flow has derived from this one
-	origin              queueOrigin
+	crashSuspects       runner.Suspects  // executions whose handler may have crashed a process; shared by the store's relays
+	rateLimitedLog      *slog.Logger     // for warnings that could occur on every commit
 	systemTime          func() time.Time // time.Now; tests replace it to control where a relay starts its search for due work
 
-	// These fields are set only in a store that holds one queue of package flow's runs.
-	purgeHook           atomic.Pointer[hook.PurgeHook]
-	minClaimInterval    time.Duration // a relay's claims start at least this far apart
-	handlersEndWithAck  bool          // a handler does no more work after the commit that acks its event, so that commit may end the lease
-	finishesAwaitBursts bool          // a relay waits briefly for more leases to finish in the same command
-
-	// These fields are set only in a store that holds the limits of a queue.
-	holdsLimits bool
-	flusher     atomic.Pointer[hook.Flusher]
+	flow flowState // zero unless package flow uses this store
 }
 
 // New returns a Store that uses client. It does no network I/O, and the zero Config is valid. The store ignores the
@@ -143,12 +132,12 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 //
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
-	for _, store := range s.derived.all() {
+	for _, store := range s.flow.derived.all() {
 		if err := store.Close(ctx); err != nil {
 			return err
 		}
 	}
-	if flusher := s.flusher.Load(); flusher != nil {
+	if flusher := s.flow.flusher.Load(); flusher != nil {
 		if err := (*flusher).Flush(ctx); err != nil {
 			return wrapDriverError("close", "", err)
 		}
