@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"slices"
-	"strings"
 	"sync/atomic"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -43,53 +41,6 @@ type app struct {
 	executionStore *mongostore.Store // nil until the execution store is opened
 	deleteCounter  deleteCounter
 	readsSecondary atomic.Bool // the connection is direct, and its server is a secondary
-}
-
-type subcommand struct {
-	name         string
-	argsSynopsis string // positional arguments as the help shows them, such as "ID"
-	minArgs      int
-	maxArgs      int // negative means unlimited
-	summary      string
-	defineFlags  func(*flag.FlagSet) commandFunc
-}
-
-// commandFunc runs a subcommand after its flags have been parsed.
-type commandFunc func(ctx context.Context, a *app, args []string) error
-
-var subcommands = slices.Concat(inspectionSubcommands, remedySubcommands, toolSubcommands)
-
-var inspectionSubcommands = []subcommand{
-	{"doctor", "", 0, 0, "check for common problems and suggest fixes", doctorCommand},
-	{"stats", "", 0, 0, "count pending, failing and dead-lettered entries", statsCommand},
-	{"stuck", "", 0, 0, "list failing and long-running entries with their last error", listStuckEntriesCommand},
-	{"show", "ID", 1, 1, "show an execution: why it is waiting, its pending entries and its state", showCommand},
-	{"trace", "ID", 1, 1, "show the timeline of an execution", traceCommand},
-	{"list", "", 0, 0, "list executions by status, definition, parent or labels", listCommand},
-	{"dead", "", 0, 0, "list dead letters", listDeadLettersCommand},
-	{"limits", "[NAME]", 0, 1, "show the limits of a queue: quotas, slots in use and waiting runs", limitsCommand},
-	{"schedules", "", 0, 0, "list the schedules of a queue with their state, next time and last run", schedulesCommand},
-	{"stream", "RUN", 1, 1, "print the items that the steps of a workflow run have emitted", streamCommand},
-	{"monitor", "", 0, 0, "serve the web monitor, by default read-only and on loopback", monitorCommand},
-	{"watch", "", 0, 0, "print counts periodically to follow a backlog", watchCommand},
-}
-
-// toolSubcommands need no server.
-var toolSubcommands = []subcommand{
-	{"version", "", 0, 0, "print the version of this program", versionCommand},
-	{"completion", "bash|zsh|fish", 1, 1, "print a script that completes commands and flags in a shell", completionCommand},
-}
-
-// changesData reports whether the subcommand changes data. Without -yes, such a subcommand is a dry run.
-func (c *subcommand) changesData() bool {
-	return slices.ContainsFunc(remedySubcommands, func(r subcommand) bool { return r.name == c.name })
-}
-
-// ownFlags returns the subcommand's flags, without the global ones.
-func (c *subcommand) ownFlags() *flag.FlagSet {
-	flags := flag.NewFlagSet(c.name, flag.ContinueOnError)
-	c.defineFlags(flags)
-	return flags
 }
 
 func (a *app) runCommandLine(ctx context.Context, words []string) error {
@@ -153,30 +104,6 @@ func unknownCommandError(name string) error {
 	return usageErrorf("unknown command; see `mongostore help`")
 }
 
-func subcommandNames(all []subcommand) (names []string) {
-	for _, c := range all {
-		names = append(names, c.name)
-	}
-	return names
-}
-
-func findSubcommand(name string) *subcommand {
-	if i := slices.IndexFunc(subcommands, func(c subcommand) bool { return c.name == name }); i >= 0 {
-		return &subcommands[i]
-	}
-	return nil
-}
-
-// secondWords returns the words that can follow first in the name of a subcommand, such as "set" for "limits".
-func secondWords(all []subcommand, first string) (words []string) {
-	for _, c := range all {
-		if second, ok := strings.CutPrefix(c.name, first+" "); ok {
-			words = append(words, second)
-		}
-	}
-	return words
-}
-
 func (a *app) globalFlagSet(name string) *flag.FlagSet {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
 	flags.StringVar(&a.uri, "uri", a.uri, "")
@@ -199,25 +126,11 @@ var isOutboxOnlyFlag = map[string]bool{
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 
-// extraArgsHints holds, by subcommand name, the hint to print if the user passes unexpected arguments.
-var extraArgsHints = map[string]string{
-	"list":  "to filter, use `mongostore list -begins order-10` or `mongostore list -label customer=bob`",
-	"stuck": "to inspect one execution, use `mongostore show ID`",
-	"dead":  "to inspect one execution, use `mongostore show ID`",
-	"purge": "quote the age or write it as one word, such as -older 90d",
-
-	"rewind":     "quote the checkpoint's name, such as 'step tax'",
-	"resolve":    "quote the call's name, such as 'step tax', and the JSON",
-	"limits":     "to change a limit, use `mongostore limits set` or `mongostore limits repair`",
-	"limits set": "to select a key, use -key KEY",
-	"schedules":  "to continue a stopped schedule, use `mongostore schedules restart NAME`",
-}
-
 // validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
 func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
 	flags.Visit(func(f *flag.Flag) {
 		switch forOutbox, storeSpecific := isOutboxOnlyFlag[f.Name]; {
-		case cmd.impliesFlow(): // a subcommand for runs may reuse a name: the -key of signal does not need -outbox
+		case cmd.impliesFlow: // a subcommand for runs may reuse a name: the -key of signal does not need -outbox
 		case storeSpecific && forOutbox && !a.useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
 		case storeSpecific && !forOutbox && a.useOutbox:
@@ -230,16 +143,16 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 	case len(args) < cmd.minArgs:
 		return usageErrorf("%s requires %s", cmd.name, cmd.argsSynopsis)
 	case cmd.maxArgs >= 0 && len(args) > cmd.maxArgs:
-		return &exitError{exitUsage, "too many arguments for " + cmd.name, extraArgsHints[cmd.name]}
+		return &exitError{exitUsage, "too many arguments for " + cmd.name, cmd.extraArgsHint}
 	}
 	return nil
 }
 
 // checkEmptyFilters rejects a filter whose value is empty. Otherwise `discard -execution order-7 -cause "$CAUSE"` with an unset variable
-// would discard all dead letters of order-7. The subcommands list, dead and requeue only warn, unless -ids is set, because earlier releases
-// let scripts pass optional filters to them in this way.
+// would discard all dead letters of order-7. A subcommand with allowsEmptyFilters only warns, unless -ids is set, because earlier releases
+// let scripts pass optional filters to it in this way.
 func (a *app) checkEmptyFilters() (err error) {
-	rejects := !slices.Contains([]string{"list", "dead", "requeue"}, a.line.cmd.name) || a.line.isSet("ids")
+	rejects := !a.line.cmd.allowsEmptyFilters || a.line.isSet("ids")
 	a.line.flags.Visit(func(f *flag.Flag) {
 		switch value := a.line.given[f.Name]; {
 		case !isFilter(f):

@@ -13,6 +13,21 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+var backdateCmd = subcommand{
+	name:         "backdate",
+	argsSynopsis: "RUN NAME TIME",
+	minArgs:      3,
+	maxArgs:      3,
+	defineFlags:  backdateCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "make a paused run's unread signals count as sent earlier",
+	help: `  A wait ignores a signal that was sent after its deadline. If a restore has
+  lost a signal, send it again, and pass the time at which it was first sent.
+  Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
+`,
+}
+
 func backdateCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
 		name := args[1]

@@ -11,6 +11,18 @@ import (
 
 const buriedByHand = "buried by hand"
 
+var buryCmd = subcommand{
+	name:          "bury",
+	argsSynopsis:  "ENTRY...",
+	minArgs:       1,
+	maxArgs:       -1,
+	defineFlags:   buryCommand,
+	changesData:   true,
+	allowsEmptyDB: true,
+	summary:       "dead-letter pending entries, which unblocks the entries behind them",
+	help:          "  It does not stop a running handler; see interrupt.\n",
+}
+
 func buryCommand(flags *flag.FlagSet) commandFunc {
 	cause := flags.String("cause", buriedByHand, "record `TEXT` as the cause, instead of \""+buriedByHand+"\" and the handler's last error")
 	return func(ctx context.Context, a *app, ids []string) error {

@@ -22,7 +22,7 @@ type completionTable struct {
 func newCompletionTable(commands []subcommand) *completionTable {
 	t := &completionTable{
 		flags: map[string][]string{},
-		args:  map[string][]string{"completion": completionShells},
+		args:  map[string][]string{},
 	}
 	collect := func(flags *flag.FlagSet) (words []string) {
 		flags.VisitAll(func(f *flag.Flag) {
@@ -40,12 +40,29 @@ func newCompletionTable(commands []subcommand) *completionTable {
 		if hasTwoWords {
 			t.args[first] = append(t.args[first], second)
 		} else {
+			t.args[first] = append(t.args[first], c.argChoices...)
 			t.commands = append(t.commands, c)
 		}
 	}
 	t.args["help"] = append(subcommandNames(t.commands), "all")
 	t.commands = append(t.commands, subcommand{name: "help", summary: "explain a command"})
 	return t
+}
+
+var completionCmd = subcommand{
+	name:          "completion",
+	argsSynopsis:  "bash|zsh|fish",
+	minArgs:       1,
+	maxArgs:       1,
+	argChoices:    completionShells,
+	defineFlags:   completionCommand,
+	needsNoServer: true,
+	summary:       "print a script that completes commands and flags in a shell",
+	help: `  Add one of these lines to the shell's startup file:
+    eval "$(mongostore completion bash)"
+    eval "$(mongostore completion zsh)"
+    mongostore completion fish | source
+`,
 }
 
 func completionCommand(*flag.FlagSet) commandFunc {

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/event"
@@ -105,14 +104,13 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 // usually comes from an unset variable.
 func (a *app) checkStoreSelection() error {
 	cmd, line := a.line.cmd, &a.line
-	if cmd.name != "doctor" && cmd.name != "monitor" { // these open both stores
+	if !cmd.opensBothStores {
 		a.warnOfIgnoredPrefix()
 	}
-	if !cmd.changesData() {
+	if !cmd.changesData {
 		return nil
 	}
-	// An empty -db is an error, except in these three subcommands, for which earlier releases accept it.
-	if line.isEmpty("db") && !slices.Contains([]string{"requeue", "bury", "purge"}, cmd.name) {
+	if line.isEmpty("db") && !cmd.allowsEmptyDB {
 		return usageErrorf("-db must not be empty")
 	}
 	if _, given := line.given["uri"]; !given && a.uriSource == "MONGODB_URI" {

@@ -110,6 +110,23 @@ func (x *executionBackend) explainWait(in *mongostore.Inspection) string {
 	return x.limitWait(in)
 }
 
+var signalCmd = subcommand{
+	name:         "signal",
+	argsSynopsis: "RUN NAME [JSON]",
+	minArgs:      2,
+	maxArgs:      3,
+	defineFlags:  signalCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "send a signal to a workflow run",
+	help: `  JSON is the payload, by default null. Put -- before a negative number.
+  With - as RUN, it signals each run on standard input, one ID per line.
+  With - as JSON instead, it reads the payload from standard input.
+  A wait passes over a payload that does not fit its type; see show.
+  Example: mongostore signal order-42 approval '{"approved":true}' -yes
+`,
+}
+
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	addVerbatimFlag(flags)
@@ -224,6 +241,20 @@ func validateName(argument, name string) error {
 	return nil
 }
 
+var cancelCmd = subcommand{
+	name:         "cancel",
+	argsSynopsis: "RUN...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  cancelCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "ask workflow runs to stop, which lets them undo their effects",
+	help: `  Children from StartChild are cancelled too, but not those from RunChild.
+  A running step is interrupted only if it is Interruptible.
+`,
+}
+
 func cancelCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "", "record `TEXT` as the reason, unless already cancelled")
 	return func(ctx context.Context, a *app, args []string) error {
@@ -312,6 +343,20 @@ func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.In
 		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", name)
 	}
 	return err
+}
+
+var terminateCmd = subcommand{
+	name:         "terminate",
+	argsSynopsis: "RUN...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  terminateCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "make workflow runs fail at once, without undoing their effects",
+	help: `  Children from StartChild are cancelled, and may undo their effects. Those from
+  RunChild continue. A running step is interrupted only if it is Interruptible.
+`,
 }
 
 func terminateCommand(flags *flag.FlagSet) commandFunc {

@@ -16,6 +16,15 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&s.handlerName, "handler", "", "with -outbox: only dead letters of handler `NAME`")
 }
 
+var deadCmd = subcommand{
+	name:               "dead",
+	defineFlags:        listDeadLettersCommand,
+	allowsEmptyFilters: true,
+	summary:            "list dead letters",
+	extraArgsHint:      "to inspect one execution, use `mongostore show ID`",
+	help:               "  To deliver them, use requeue. To remove them for good, use discard.\n",
+}
+
 func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 	var filter deadLetterFilter
 	filter.addFlags(flags)
@@ -37,6 +46,17 @@ func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 		}
 		return printItems(a, *limit, emptyMessage, letters, func(e pendingOrDeadEntry) { e.print(a) })
 	}
+}
+
+var requeueCmd = subcommand{
+	name:               "requeue",
+	argsSynopsis:       "[ENTRY...]",
+	maxArgs:            -1,
+	defineFlags:        requeueCommand,
+	changesData:        true,
+	allowsEmptyFilters: true,
+	allowsEmptyDB:      true,
+	summary:            "requeue dead letters for delivery, selected by ID or by cause",
 }
 
 func requeueCommand(flags *flag.FlagSet) commandFunc {

@@ -12,6 +12,17 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+var deleteCmd = subcommand{
+	name:         "delete",
+	argsSynopsis: "ID...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  deleteCommand,
+	changesData:  true,
+	summary:      "delete executions permanently, with their undelivered entries",
+	help:         "  Children are not deleted. A workflow run must have finished. See also erase.\n",
+}
+
 func deleteCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, ids []string) error {
 		if a.useOutbox {

@@ -11,6 +11,16 @@ import (
 	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
+var discardCmd = subcommand{
+	name:         "discard",
+	argsSynopsis: "[ENTRY...]",
+	maxArgs:      -1,
+	defineFlags:  discardCommand,
+	changesData:  true,
+	summary:      "remove dead letters permanently, selected by ID or by cause",
+	help:         "  It refuses a dead letter that a workflow run needs in order to continue.\n",
+}
+
 func discardCommand(flags *flag.FlagSet) commandFunc {
 	selection := addDeadLetterSelection(flags)
 	return func(ctx context.Context, a *app, ids []string) error {

@@ -11,6 +11,22 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+var discardSignalsCmd = subcommand{
+	name:         "discard-signals",
+	argsSynopsis: "RUN NAME",
+	minArgs:      2,
+	maxArgs:      2,
+	defineFlags:  discardSignalsCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "drop a run's unread signals with one name",
+	help: `  A wait that GuardSignals holds for them then times out or is cancelled, so
+  the run may undo its actions. For the names of the unread signals, see show.
+  With - as RUN, it changes each run on standard input, one ID per line.
+  Example: mongostore discard-signals order-42 shippd -yes
+`,
+}
+
 func discardSignalsCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
 		ids := args[:1]

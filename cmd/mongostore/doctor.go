@@ -136,6 +136,16 @@ func (x *checkup) noteUnchecked(problem, fix string) {
 
 func (x *checkup) skipCheck(reason, fix string) { x.noteUnchecked("check skipped: "+reason, fix) }
 
+var doctorCmd = subcommand{
+	name:            "doctor",
+	defineFlags:     doctorCommand,
+	opensBothStores: true,
+	summary:         "check for common problems and suggest fixes",
+	help: `  It checks the execution store, the outbox and every queue that it finds.
+  With -flow or -queue, it checks only that queue.
+`,
+}
+
 func doctorCommand(flags *flag.FlagSet) commandFunc {
 	failingAfter := flags.Duration("failing-after", time.Hour, "report a handler that has been failing for this `TIME` (default 1h)")
 	return func(ctx context.Context, a *app, _ []string) error {

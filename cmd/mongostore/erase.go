@@ -19,6 +19,21 @@ type erasedRun struct {
 	ID    string `json:"id"`
 }
 
+var eraseCmd = subcommand{
+	name:         "erase",
+	argsSynopsis: "RUN...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  eraseCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "delete finished workflow runs with all their descendants",
+	help: `  It lists the runs of all queues that it would delete, and refuses if one is
+  unfinished. After an error, repeat it.
+  Example: mongostore list -flow -label customer=42 -ids | mongostore erase -
+`,
+}
+
 func eraseCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, ids []string) error {
 		x, err := a.openExecutions(ctx)

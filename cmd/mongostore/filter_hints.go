@@ -108,7 +108,7 @@ func (a *app) explainCause(ctx context.Context, store backend) {
 		return
 	}
 	near, entries := "", store.deadLetters(ctx, deadLetterFilter{})
-	if a.line.cmd.name == "retry" {
+	if a.line.cmd.causeSelectsStuck {
 		entries = store.stuckEntries(ctx)
 	}
 	for _, e := range sample(entries) {

@@ -199,7 +199,7 @@ func (c *commandLine) checkWordAfterBool(name, word string) error {
 	isWord := isBoolWord(word)
 	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"
 	switch {
-	case isWord && c.cmd != nil && c.cmd.changesData():
+	case isWord && c.cmd != nil && c.cmd.changesData:
 		return usageErrorf(advice+", or put -- before the arguments", name)
 	case isWord, word == "0", word == "1":
 		c.suspect(advice, name)

@@ -35,22 +35,20 @@ type commandGroup struct {
 }
 
 func commandGroups() []commandGroup {
-	inspect, change, runs := commandGroup{title: "Inspect"}, commandGroup{title: "Change"}, commandGroup{title: "Runs"}
-	for _, c := range inspectionSubcommands {
-		if c.impliesFlow() {
-			runs.commands = append(runs.commands, c)
-		} else {
-			inspect.commands = append(inspect.commands, c)
+	var inspect, change, runs, other []subcommand
+	for _, c := range subcommands {
+		switch {
+		case c.needsNoServer:
+			other = append(other, c)
+		case c.impliesFlow:
+			runs = append(runs, c)
+		case c.changesData:
+			change = append(change, c)
+		default:
+			inspect = append(inspect, c)
 		}
 	}
-	for _, c := range remedySubcommands {
-		if c.impliesFlow() {
-			runs.commands = append(runs.commands, c)
-		} else {
-			change.commands = append(change.commands, c)
-		}
-	}
-	return []commandGroup{inspect, change, runs, {"Other", toolSubcommands}}
+	return []commandGroup{{"Inspect", inspect}, {"Change", change}, {"Runs", runs}, {"Other", other}}
 }
 
 func overviewHelp() string {
@@ -68,115 +66,6 @@ func (a *app) printCommandSummaries() {
 			a.printf("  %-14s %s\n", c.name, wrapText(c.summary, strings.Repeat(" ", 17)))
 		}
 	}
-}
-
-var subcommandHelpDetails = map[string]string{
-	"show":  idWithLeadingDashHelp,
-	"trace": "  The time of a step is when it was committed, if that was recorded.\n" + idWithLeadingDashHelp,
-	"list":  "  Example: mongostore list -label customer=bob\n",
-	"completion": `  Add one of these lines to the shell's startup file:
-    eval "$(mongostore completion bash)"
-    eval "$(mongostore completion zsh)"
-    mongostore completion fish | source
-`,
-	"signal": `  JSON is the payload, by default null. Put -- before a negative number.
-  With - as RUN, it signals each run on standard input, one ID per line.
-  With - as JSON instead, it reads the payload from standard input.
-  A wait passes over a payload that does not fit its type; see show.
-  Example: mongostore signal order-42 approval '{"approved":true}' -yes
-`,
-	"start":  "  JSON is the input, by default null. Put -- before a negative number.\n" + stdinJSONHelp,
-	"rewind": "  Nothing is undone. Quote a name from show, such as 'step tax'.\n",
-	"resolve": `  JSON is the result, by default the zero value. A negative number needs --:
-    mongostore resolve -yes sub/7 'step tax' -- -190
-` + stdinJSONHelp,
-	"stream": `  Each line has an item's position, its step and its value as JSON. A discard
-  voids the items of a step's earlier attempt. Values that need a custom codec
-  are omitted. -follow also waits while the server is unavailable.
-  Example: mongostore stream -follow -json chat-42
-`,
-	"cancel": `  Children from StartChild are cancelled too, but not those from RunChild.
-  A running step is interrupted only if it is Interruptible.
-`,
-	"terminate": `  Children from StartChild are cancelled, and may undo their effects. Those from
-  RunChild continue. A running step is interrupted only if it is Interruptible.
-`,
-	"watch": `
-  PENDING      have pending entries, including timers that fire later
-  DUE          can be delivered now; OLDEST is the longest time overdue
-  LEASED       are being delivered; PROCESSING with -outbox
-  BACKING_OFF  failed and are waiting for the next attempt
-  WAITING      with -outbox: queued behind an earlier event of the same key
-  DEAD         dead letters
-  RETRYING     with -flow: runs with a failing step, or blocked by a bug
-  PAUSED       are not delivered until they are resumed; see list -paused
-
-  Everything is delivered when PENDING and DEAD (with -outbox also PROCESSING)
-  are 0. Runs that wait for a limit are not counted; see limits.
-`,
-	"limits": `  Holders have a slot, and starts count against a rate. The keys are the fullest
-  ones, and those with an override. With NAME, it also lists the runs that hold
-  slots. It implies -flow.
-  To change a limit, see "help limits set" and "help limits repair".
-  Put -- before a NAME that starts with a dash, or is set or repair.
-`,
-	"limits set": `  The parts of the quota that no flag names stay as they are now. An override
-  outlasts deploys. A lower quota stops no run or step that has a slot.
-  Example: mongostore limits set imports -key acme -concurrency 10 -yes
-`,
-	"schedules": `  States include active, stopped, blocked, paused, overdue, and held_up by an
-  unfinished run. The schedules of cron.Register come last, with their
-  expression and zone. Other commands take them as the run 'cron NAME'.
-  It implies -flow. See also "help schedules restart".
-`,
-	"schedules restart": "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
-	"doctor": `  It checks the execution store, the outbox and every queue that it finds.
-  With -flow or -queue, it checks only that queue.
-`,
-	"monitor": `  It shows the execution store, the outbox and every queue that it finds, also
-  later. With -outbox, -flow or -queue, it shows only that part.
-`,
-	"stuck": `  With -flow, it also lists the failing runs: those that are blocked, or have a
-  step that has been failing for StuckAfter. Other retrying runs come last.
-`,
-	"limits repair": "  It reads every run of the queue, and is safe while the application runs.\n",
-	"purge":         "  Executions with dead letters are kept until you requeue or discard those.\n",
-	"dead":          "  To deliver them, use requeue. To remove them for good, use discard.\n",
-	"discard":       "  It refuses a dead letter that a workflow run needs in order to continue.\n",
-	"bury":          "  It does not stop a running handler; see interrupt.\n",
-	"retry":         executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
-	"interrupt": executionOrEntryHelp + `  The handler's context is cancelled when its lease is next renewed, and the
-  attempt counts as failed. The retry begins when the lease would have expired.
-  Only a restart of its process stops a handler that ignores its context.
-`,
-	"pause": executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
-	"resume": `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
-  or ended with a failed step or child and no open action.
-  IDs that only runs have imply -flow.
-`,
-	"repair": "  With -all, it reads every execution, and is safe while the application runs.\n",
-	"delete": "  Children are not deleted. A workflow run must have finished. See also erase.\n",
-	"erase": `  It lists the runs of all queues that it would delete, and refuses if one is
-  unfinished. After an error, repeat it.
-  Example: mongostore list -flow -label customer=42 -ids | mongostore erase -
-`,
-	"backdate": `  A wait ignores a signal that was sent after its deadline. If a restore has
-  lost a signal, send it again, and pass the time at which it was first sent.
-  Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
-`,
-	"discard-signals": `  A wait that GuardSignals holds for them then times out or is cancelled, so
-  the run may undo its actions. For the names of the unread signals, see show.
-  With - as RUN, it changes each run on standard input, one ID per line.
-  Example: mongostore discard-signals order-42 shippd -yes
-`,
-	"setup": `  It sets up the execution store, or the store that -outbox, -flow or -queue
-  selects. It is safe to repeat, and waits until the indexes are built.
-  It includes the limits of a queue once an engine has declared one.
-`,
-	"after-restore": `  Run it before any process of the application starts. It covers the execution
-  store and every workflow queue with the selected -prefix.
-  With workflows, add -pause, and follow docs/runbook.md#restoring-a-backup.
-`,
 }
 
 const executionOrEntryHelp = "  ID is that of an execution or of one of its entries, as stuck prints it.\n"
@@ -205,11 +94,11 @@ func (a *app) printHelp(args []string) error {
 	}
 	cmd, _ = a.line.applySecondWord(cmd, args[2:])
 	fmt.Fprintf(a.stdout, "mongostore %s\n\n  %s\n", joinWords([]string{cmd.name, cmd.argsSynopsis}), wrapText(strings.ToUpper(cmd.summary[:1])+cmd.summary[1:]+".", "  "))
-	fmt.Fprint(a.stdout, subcommandHelpDetails[cmd.name])
+	fmt.Fprint(a.stdout, cmd.help)
 	if cmd.maxArgs < 0 {
 		fmt.Fprint(a.stdout, stdinHelp)
 	}
-	if cmd.changesData() {
+	if cmd.changesData {
 		fmt.Fprint(a.stdout, dryRunHelp)
 	}
 	printedHeading := false

@@ -15,6 +15,22 @@ import (
 
 // This file finds the limits of a queue, and names them in messages.
 
+var limitsCmd = subcommand{
+	name:          "limits",
+	argsSynopsis:  "[NAME]",
+	maxArgs:       1,
+	defineFlags:   limitsCommand,
+	impliesFlow:   true,
+	summary:       "show the limits of a queue: quotas, slots in use and waiting runs",
+	extraArgsHint: "to change a limit, use `mongostore limits set` or `mongostore limits repair`",
+	help: `  Holders have a slot, and starts count against a rate. The keys are the fullest
+  ones, and those with an override. With NAME, it also lists the runs that hold
+  slots. It implies -flow.
+  To change a limit, see "help limits set" and "help limits repair".
+  Put -- before a NAME that starts with a dash, or is set or repair.
+`,
+}
+
 func limitsCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, names []string) error {
 		set, err := a.openLimits(ctx, names...)

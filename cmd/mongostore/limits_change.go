@@ -23,6 +23,22 @@ type quotaEdit struct {
 	per               *time.Duration
 }
 
+var limitsSetCmd = subcommand{
+	name:          "limits set",
+	argsSynopsis:  "NAME",
+	minArgs:       1,
+	maxArgs:       1,
+	defineFlags:   setLimitCommand,
+	changesData:   true,
+	impliesFlow:   true,
+	summary:       "override the total quota of a limit, or the quota of one key",
+	extraArgsHint: "to select a key, use -key KEY",
+	help: `  The parts of the quota that no flag names stay as they are now. An override
+  outlasts deploys. A lower quota stops no run or step that has a slot.
+  Example: mongostore limits set imports -key acme -concurrency 10 -yes
+`,
+}
+
 func setLimitCommand(flags *flag.FlagSet) commandFunc {
 	var f quotaFlags
 	flags.StringVar(&f.key, "key", "", "override the quota of this `KEY` instead of the total")
@@ -190,6 +206,18 @@ func formatAllowance(n int) string {
 		return "unlimited"
 	}
 	return strconv.Itoa(n)
+}
+
+var limitsRepairCmd = subcommand{
+	name:         "limits repair",
+	argsSynopsis: "NAME",
+	minArgs:      1,
+	maxArgs:      1,
+	defineFlags:  repairLimitCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "repair a damaged limit, and restore its holders from the runs",
+	help:         "  It reads every run of the queue, and is safe while the application runs.\n",
 }
 
 func repairLimitCommand(*flag.FlagSet) commandFunc {

@@ -37,6 +37,17 @@ var (
 	errDuplicateLabel = usageErrorf("has two values for one key, but each label key may be given only once")
 )
 
+var listCmd = subcommand{
+	name:                  "list",
+	defineFlags:           listCommand,
+	allowsEmptyFilters:    true,
+	triesQueuesIfNotFound: true,
+	triesQueuesIfEmpty:    true,
+	summary:               "list executions by status, definition, parent or labels",
+	extraArgsHint:         "to filter, use `mongostore list -begins order-10` or `mongostore list -label customer=bob`",
+	help:                  "  Example: mongostore list -label customer=bob\n",
+}
+
 func listCommand(flags *flag.FlagSet) commandFunc {
 	f := listFilter{labels: labelFlags{}}
 	statuses := addRepeatableFlag(flags, "status", "only this `STATUS`, or any of a list such as A,B")

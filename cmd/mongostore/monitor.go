@@ -21,6 +21,16 @@ type monitorStarted struct {
 	Password bool   `json:"password"`
 }
 
+var monitorCmd = subcommand{
+	name:            "monitor",
+	defineFlags:     monitorCommand,
+	opensBothStores: true,
+	summary:         "serve the web monitor, by default read-only and on loopback",
+	help: `  It shows the execution store, the outbox and every queue that it finds, also
+  later. With -outbox, -flow or -queue, it shows only that part.
+`,
+}
+
 func monitorCommand(flags *flag.FlagSet) commandFunc {
 	var access monitorAccess
 	access.addFlags(flags)

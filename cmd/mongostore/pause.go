@@ -13,6 +13,17 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+var pauseCmd = subcommand{
+	name:         "pause",
+	argsSynopsis: "ID...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  pauseCommand,
+	changesData:  true,
+	summary:      "stop delivering the entries of executions until they are resumed",
+	help:         executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
+}
+
 func pauseCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, ids []string) error {
 		if a.useOutbox {
@@ -32,6 +43,20 @@ func (x *executionBackend) planPause(in *mongostore.Inspection) (itemChange, err
 		a.logf("%s has a running handler, which a pause does not stop: if it hangs, use %s", a.nameItem(id), a.suggest("interrupt", id))
 	}
 	return a.changeByID(x.Pause, id, alreadyPaused), nil
+}
+
+var resumeCmd = subcommand{
+	name:         "resume",
+	argsSynopsis: "ID...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  resumeCommand,
+	changesData:  true,
+	summary:      "end the pause of executions, or continue workflow runs",
+	help: `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
+  or ended with a failed step or child and no open action.
+  IDs that only runs have imply -flow.
+`,
 }
 
 func resumeCommand(*flag.FlagSet) commandFunc {

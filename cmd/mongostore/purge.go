@@ -13,6 +13,16 @@ type purgeFilter struct {
 	keepWhileParentRuns bool // keep finished children whose parent is still running
 }
 
+var purgeCmd = subcommand{
+	name:          "purge",
+	defineFlags:   purgeCommand,
+	changesData:   true,
+	allowsEmptyDB: true,
+	summary:       "delete old finished executions or outbox deliveries",
+	extraArgsHint: "quote the age or write it as one word, such as -older 90d",
+	help:          "  Executions with dead letters are kept until you requeue or discard those.\n",
+}
+
 func purgeCommand(flags *flag.FlagSet) commandFunc {
 	older := flags.String("older", "", "delete items finished more than `AGE` ago, such as 30d, 12h or 2w, or before a date in UTC, such as 2026-01-31")
 	dead := flags.Bool("dead", false, "with -outbox: delete dead deliveries instead of completed ones")

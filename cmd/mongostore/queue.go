@@ -35,12 +35,12 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 // selectQueue selects the queue that the flags name, if any.
 func (a *app) selectQueue(cmd *subcommand) error {
 	switch {
-	case cmd.impliesFlow() && a.useOutbox:
+	case cmd.impliesFlow && a.useOutbox:
 		return usageErrorf("%s cannot be used with -outbox", cmd.name)
 	case a.useFlow && a.useOutbox:
 		return usageErrorf("-flow and -queue cannot be used with -outbox")
 	}
-	a.selectStore(a.useFlow || cmd.impliesFlow() || a.line.isSet("unreached-payments") || a.line.isSet("restored"))
+	a.selectStore(a.useFlow || cmd.impliesFlow || a.line.isSet("unreached-payments") || a.line.isSet("restored"))
 	if a.useFlow && !validQueueName.MatchString(a.queueName) {
 		return usageErrorf("-queue or MONGOSTORE_QUEUE must have only ASCII letters and digits")
 	}
@@ -164,12 +164,13 @@ func (a *app) noteQueuesExcept(ctx context.Context, isIrrelevant func(queue stri
 	}
 }
 
-// noteQueuesWithResults helps a user who has forgotten -flow. If list, show or stuck has found nothing, it repeats the subcommand on each
-// queue, and prints the command line for the queues that have results. For stuck, this is needed only if the execution store does not
-// exist, because noteOmittedQueues otherwise names all queues.
+// noteQueuesWithResults helps a user who has forgotten -flow. If a subcommand such as list has found nothing, it repeats the subcommand
+// on each queue, and prints the command line for the queues that have results. For stuck, this is needed only if the execution store does
+// not exist, because noteOmittedQueues otherwise names all queues.
 func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err error) {
-	name, isMissing := a.line.cmd.name, err != nil && a.isNotFound(err)
-	if name == "list" && a.foundNothing || isMissing && slices.Contains([]string{"list", "show", "stuck"}, name) {
+	cmd := a.line.cmd
+	isMissing := err != nil && a.isNotFound(err)
+	if cmd.triesQueuesIfEmpty && a.foundNothing || cmd.triesQueuesIfNotFound && isMissing {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		a.noteQueuesExcept(ctx, func(queue string) bool {

@@ -13,6 +13,16 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
+var repairCmd = subcommand{
+	name:         "repair",
+	argsSynopsis: "[ID...]",
+	maxArgs:      -1,
+	defineFlags:  repairCommand,
+	changesData:  true,
+	summary:      "repair damaged executions",
+	help:         "  With -all, it reads every execution, and is safe while the application runs.\n",
+}
+
 func repairCommand(flags *flag.FlagSet) commandFunc {
 	all := flags.Bool("all", false, "recompute the fields by which relays and listings find each execution")
 	return func(ctx context.Context, a *app, ids []string) error {

@@ -21,6 +21,17 @@ type restoredStore struct {
 	isQueue   bool
 }
 
+var afterRestoreCmd = subcommand{
+	name:        "after-restore",
+	defineFlags: afterRestoreCommand,
+	changesData: true,
+	summary:     "keep a restored database from reusing entry IDs or repeating effects",
+	help: `  Run it before any process of the application starts. It covers the execution
+  store and every workflow queue with the selected -prefix.
+  With workflows, add -pause, and follow docs/runbook.md#restoring-a-backup.
+`,
+}
+
 func afterRestoreCommand(flags *flag.FlagSet) commandFunc {
 	pauses := flags.Bool("pause", false, "also pause all unfinished runs and schedules, and list those that need a check")
 	resumes := flags.Bool("resume", false, "only end the pauses that -pause has begun")

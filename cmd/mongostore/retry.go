@@ -12,6 +12,17 @@ import (
 
 const retryEffect = "be retried now"
 
+var retryCmd = subcommand{
+	name:              "retry",
+	argsSynopsis:      "[ID...]",
+	maxArgs:           -1,
+	defineFlags:       retryCommand,
+	changesData:       true,
+	causeSelectsStuck: true,
+	summary:           "retry failing work now instead of after its backoff",
+	help:              executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
+}
+
 func retryCommand(flags *flag.FlagSet) commandFunc {
 	cause := flags.String("cause", "", "only work whose last error contains `TEXT`")
 	all := flags.Bool("all", false, "retry all work that is waiting for a retry")
@@ -154,6 +165,20 @@ func (d *outboxBackend) planRetry(e pendingOrDeadEntry) (itemChange, error) {
 		return d.retryNow(e), nil
 	}
 	return nil, a.notBackingOff(e.ID)
+}
+
+var interruptCmd = subcommand{
+	name:         "interrupt",
+	argsSynopsis: "ID...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  interruptCommand,
+	changesData:  true,
+	summary:      "revoke the lease of a hung handler, so that its entry is retried",
+	help: executionOrEntryHelp + `  The handler's context is cancelled when its lease is next renewed, and the
+  attempt counts as failed. The retry begins when the lease would have expired.
+  Only a restart of its process stops a handler that ignores its context.
+`,
 }
 
 func interruptCommand(*flag.FlagSet) commandFunc {

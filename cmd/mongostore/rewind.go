@@ -13,11 +13,39 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
+var rewindCmd = subcommand{
+	name:          "rewind",
+	argsSynopsis:  "RUN CHECKPOINT",
+	minArgs:       2,
+	maxArgs:       2,
+	defineFlags:   rewindCommand,
+	changesData:   true,
+	impliesFlow:   true,
+	summary:       "make a paused run repeat a checkpoint and all later ones",
+	extraArgsHint: "quote the checkpoint's name, such as 'step tax'",
+	help:          "  Nothing is undone. Quote a name from show, such as 'step tax'.\n",
+}
+
 func rewindCommand(flags *flag.FlagSet) commandFunc {
 	except := addRepeatableFlag(flags, "except", "keep the checkpoint or the pending wait with this `NAME`")
 	return func(ctx context.Context, a *app, args []string) error {
 		return a.repairRun(ctx, runquery.Repair{Run: args[0], Call: args[1], Except: *except}, "be rewound to "+shellQuoteID(args[1]))
 	}
+}
+
+var resolveCmd = subcommand{
+	name:          "resolve",
+	argsSynopsis:  "RUN CALL [JSON]",
+	minArgs:       2,
+	maxArgs:       3,
+	defineFlags:   resolveCommand,
+	changesData:   true,
+	impliesFlow:   true,
+	summary:       "store the outcome of a paused run's pending step or undo",
+	extraArgsHint: "quote the call's name, such as 'step tax', and the JSON",
+	help: `  JSON is the result, by default the zero value. A negative number needs --:
+    mongostore resolve -yes sub/7 'step tax' -- -190
+` + stdinJSONHelp,
 }
 
 func resolveCommand(flags *flag.FlagSet) commandFunc {

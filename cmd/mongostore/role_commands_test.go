@@ -52,8 +52,8 @@ func testEveryCommand(t *testing.T, s *roleFixture) {
 	for _, name := range []string{"watch", "monitor", "limits", "limits set", "limits repair", "erase", "backdate"} { // tested separately
 		covered[name] = true
 	}
-	for _, name := range subcommandNames(subcommands[:len(subcommands)-len(toolSubcommands)]) {
-		require.True(t, covered[name], "%s was not run with the role", name)
+	for _, c := range subcommands {
+		require.True(t, c.needsNoServer || covered[c.name], "%s was not run with the role", c.name)
 	}
 }
 

@@ -124,6 +124,19 @@ func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
 	return severityOK, "", ""
 }
 
+var schedulesCmd = subcommand{
+	name:          "schedules",
+	defineFlags:   schedulesCommand,
+	impliesFlow:   true,
+	summary:       "list the schedules of a queue with their state, next time and last run",
+	extraArgsHint: "to continue a stopped schedule, use `mongostore schedules restart NAME`",
+	help: `  States include active, stopped, blocked, paused, overdue, and held_up by an
+  unfinished run. The schedules of cron.Register come last, with their
+  expression and zone. Other commands take them as the run 'cron NAME'.
+  It implies -flow. See also "help schedules restart".
+`,
+}
+
 func schedulesCommand(flags *flag.FlagSet) commandFunc {
 	limit := addLimitFlag(flags)
 	return func(ctx context.Context, a *app, _ []string) error {
@@ -167,6 +180,18 @@ func (a *app) printSchedules(rows iter.Seq2[scheduleRow, error], limit int) erro
 		a.logf("%s", line)
 	}
 	return err
+}
+
+var schedulesRestartCmd = subcommand{
+	name:         "schedules restart",
+	argsSynopsis: "NAME",
+	minArgs:      1,
+	maxArgs:      1,
+	defineFlags:  restartScheduleCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "continue a schedule that was cancelled or terminated",
+	help:         "  The latest missed time gets a run, and so do those within CatchUp.\n  To end a pause, use resume.\n",
 }
 
 func restartScheduleCommand(*flag.FlagSet) commandFunc {

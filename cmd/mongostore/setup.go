@@ -59,6 +59,17 @@ type indexedCollection struct {
 	indexes             []indexes.Spec
 }
 
+var setupCmd = subcommand{
+	name:        "setup",
+	defineFlags: setupCommand,
+	changesData: true,
+	summary:     "create the collections and indexes of a store, and optionally shard it",
+	help: `  It sets up the execution store, or the store that -outbox, -flow or -queue
+  selects. It is safe to repeat, and waits until the indexes are built.
+  It includes the limits of a queue once an engine has declared one.
+`,
+}
+
 func setupCommand(flags *flag.FlagSet) commandFunc {
 	var opts setupOptions
 	flags.BoolVar(&opts.shard, "shard", false, "also shard the collections, by default with hashed keys")

@@ -18,6 +18,17 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
+var showCmd = subcommand{
+	name:                  "show",
+	argsSynopsis:          "ID",
+	minArgs:               1,
+	maxArgs:               1,
+	defineFlags:           showCommand,
+	triesQueuesIfNotFound: true,
+	summary:               "show an execution: why it is waiting, its pending entries and its state",
+	help:                  idWithLeadingDashHelp,
+}
+
 func showCommand(flags *flag.FlagSet) commandFunc {
 	period := flags.Int("period", 0, "show the steps of the run's period `NUMBER`; implies -flow")
 	keyOf := flags.String("key-of", "",

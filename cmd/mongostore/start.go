@@ -15,6 +15,18 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+var startCmd = subcommand{
+	name:         "start",
+	argsSynopsis: "WORKFLOW ID [JSON]",
+	minArgs:      2,
+	maxArgs:      3,
+	defineFlags:  startCommand,
+	changesData:  true,
+	impliesFlow:  true,
+	summary:      "start a workflow run",
+	help:         "  JSON is the input, by default null. Put -- before a negative number.\n" + stdinJSONHelp,
+}
+
 func startCommand(flags *flag.FlagSet) commandFunc {
 	opts := flow.StartOptions{Labels: labelFlags{}}
 	flags.Var(labelFlags(opts.Labels), "label", "give the run the label `KEY=VALUE`; repeatable")

@@ -11,6 +11,12 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
+var statsCmd = subcommand{
+	name:        "stats",
+	defineFlags: statsCommand,
+	summary:     "count pending, failing and dead-lettered entries",
+}
+
 func statsCommand(flags *flag.FlagSet) commandFunc {
 	running := flags.Bool("running", false, "list the work in progress with its age, oldest first")
 	limit := addLimitFlag(flags)
@@ -52,6 +58,25 @@ func (s storeStats) print(a *app) {
 	} else if !s.oldestDueAt.IsZero() && now.Sub(s.oldestDueAt) > time.Second {
 		a.printf("%9s  since the oldest entry became due\n", formatDuration(now.Sub(s.oldestDueAt)))
 	}
+}
+
+var watchCmd = subcommand{
+	name:        "watch",
+	defineFlags: watchCommand,
+	summary:     "print counts periodically to follow a backlog",
+	help: `
+  PENDING      have pending entries, including timers that fire later
+  DUE          can be delivered now; OLDEST is the longest time overdue
+  LEASED       are being delivered; PROCESSING with -outbox
+  BACKING_OFF  failed and are waiting for the next attempt
+  WAITING      with -outbox: queued behind an earlier event of the same key
+  DEAD         dead letters
+  RETRYING     with -flow: runs with a failing step, or blocked by a bug
+  PAUSED       are not delivered until they are resumed; see list -paused
+
+  Everything is delivered when PENDING and DEAD (with -outbox also PROCESSING)
+  are 0. Runs that wait for a limit are not counted; see limits.
+`,
 }
 
 func watchCommand(flags *flag.FlagSet) commandFunc {

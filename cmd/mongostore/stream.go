@@ -38,6 +38,21 @@ func (r itemRow) line(a *app) string {
 	return a.fitToTerminalWidth(fmt.Sprintf("%5d  %s  %s", r.Position, r.Step, value), 0) + "\n"
 }
 
+var streamCmd = subcommand{
+	name:         "stream",
+	argsSynopsis: "RUN",
+	minArgs:      1,
+	maxArgs:      1,
+	defineFlags:  streamCommand,
+	impliesFlow:  true,
+	summary:      "print the items that the steps of a workflow run have emitted",
+	help: `  Each line has an item's position, its step and its value as JSON. A discard
+  voids the items of a step's earlier attempt. Values that need a custom codec
+  are omitted. -follow also waits while the server is unavailable.
+  Example: mongostore stream -follow -json chat-42
+`,
+}
+
 func streamCommand(flags *flag.FlagSet) commandFunc {
 	follow := flags.Bool("follow", false, "wait for more items until the run has finished")
 	return func(ctx context.Context, a *app, args []string) error {

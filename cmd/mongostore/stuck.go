@@ -7,6 +7,17 @@ import (
 	"time"
 )
 
+var stuckCmd = subcommand{
+	name:                  "stuck",
+	defineFlags:           listStuckEntriesCommand,
+	triesQueuesIfNotFound: true,
+	summary:               "list failing and long-running entries with their last error",
+	extraArgsHint:         "to inspect one execution, use `mongostore show ID`",
+	help: `  With -flow, it also lists the failing runs: those that are blocked, or have a
+  step that has been failing for StuckAfter. Other retrying runs come last.
+`,
+}
+
 func listStuckEntriesCommand(flags *flag.FlagSet) commandFunc {
 	limit := addLimitFlag(flags)
 	causes := addCausesFlag(flags)

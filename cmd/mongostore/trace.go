@@ -12,6 +12,16 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
+var traceCmd = subcommand{
+	name:         "trace",
+	argsSynopsis: "ID",
+	minArgs:      1,
+	maxArgs:      1,
+	defineFlags:  traceCommand,
+	summary:      "show the timeline of an execution",
+	help:         "  The time of a step is when it was committed, if that was recorded.\n" + idWithLeadingDashHelp,
+}
+
 func traceCommand(*flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, args []string) error {
 		if a.useOutbox {

@@ -53,6 +53,13 @@ func (v buildVersion) String() string {
 	return text + ")"
 }
 
+var versionCmd = subcommand{
+	name:          "version",
+	defineFlags:   versionCommand,
+	needsNoServer: true,
+	summary:       "print the version of this program",
+}
+
 func versionCommand(*flag.FlagSet) commandFunc {
 	return func(_ context.Context, a *app, _ []string) error { return a.printVersion() }
 }
