@@ -9,8 +9,8 @@ package flow
 type cancelGuard struct {
 	beganClean    bool // every attempt of earlier activations has a stored outcome; see cleanState
 	mayCancelStep bool
-	// mayTrailCrashedProcess means that a crashed process may have executed several steps beyond its last checkpoint, as MayRepeatAfterCrash
-	// allows. While the field is set, reachedPipelinedStep clears mayCancelStep before each step with that option.
+	// mayTrailCrashedProcess means that a crashed process may have got further than this branch. With MayRepeatAfterCrash, a process can
+	// execute several steps beyond its last stored checkpoint. While the field is set, a cancellation skips no step with that option.
 	mayTrailCrashedProcess bool
 }
 
@@ -39,8 +39,9 @@ func (g *cancelGuard) gotNewCheckpoint() { g.mayCancelStep = true }
 // lostInsertRace forbids cancelling the next step: another process stored this call's checkpoint first, and may be executing that step.
 func (g *cancelGuard) lostInsertRace() { g.mayCancelStep = false }
 
-// storedValueWithoutEffect undoes gotNewCheckpoint for a call such as Version; before is the guard from before that call. A deploy may
-// have added the call. A process with older code may then have begun the next step and crashed, without ever storing this checkpoint.
+// storedValueWithoutEffect undoes gotNewCheckpoint for a call that only stores a value, such as Version. before is the guard from before
+// that call. The new checkpoint proves nothing about the next step, because a deploy may have added the call. A process with the older code
+// may have begun the next step and crashed, without ever storing this checkpoint.
 func (g *cancelGuard) storedValueWithoutEffect(before cancelGuard) {
 	g.mayCancelStep = g.mayCancelStep && before.mayCancelStep
 }
@@ -51,8 +52,8 @@ func (g *cancelGuard) attemptFailed() { g.mayCancelStep = true }
 // foundInterruptedAttempt forbids cancelling the step: an attempt has no outcome, as after a shutdown, and may have had an effect.
 func (g *cancelGuard) foundInterruptedAttempt() { g.mayCancelStep = false }
 
-// foundStepWaiting allows cancelling a step that is in a backoff or waits for a slot, because no process attempts a step while it waits.
-// The same holds for an action without a record.
+// foundStepWaiting allows cancelling a step that is in a backoff or waits for a slot, because no process attempts a step while it waits. It
+// also allows cancelling an action whose input is not stored yet, because every process stores that record before the first attempt.
 func (g *cancelGuard) foundStepWaiting() { g.mayCancelStep = true }
 
 // reachedPipelinedStep records that the next step has MayRepeatAfterCrash and no checkpoint. If a crashed process may have executed this
@@ -63,7 +64,7 @@ func (g *cancelGuard) reachedPipelinedStep() {
 }
 
 // flushedPipeline records that the branch has passed a point at which every process must store its queued checkpoints. A process that
-// crashed with checkpoints still queued cannot have passed that point, so the branch no longer trails that process.
+// crashed with checkpoints still queued cannot have passed that point, so it cannot have begun any of the branch's later steps.
 func (g *cancelGuard) flushedPipeline() { g.mayTrailCrashedProcess = false }
 
 // beganJoin forbids cancelling the step after Parallel or Map. joinedBranch is then called for each branch, and may allow it again.

@@ -10,12 +10,14 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing. A
-// cancelled run needs a dry run if its replay has not reached all checkpoints. Such a checkpoint belongs to a call that is still ahead, or
-// to one that a deploy has removed, and only the function can tell which.
+// dryRunner makes the dry runs of an activation. A dry run calls the workflow function, but executes no step and stores nothing.
 //
-// The rules by which a dry run guesses are frozen: add no case to them. Other files use only the methods of dryRunner, and must not
-// depend on how a dry run guesses. See docs/design.md#cancellation.
+// A cancelled run needs dry runs if it has checkpoints that the replay has not reached. The cancellation must wait for a checkpoint whose
+// call is still ahead, so that the function can undo that call. It must not wait for one whose call a deploy has removed. The engine can
+// tell the two apart only by calling the function.
+//
+// The rules by which a dry run guesses the results of calls are frozen: add no case to them, and let no other code depend on them. See
+// docs/design.md#cancellation.
 type dryRunner struct {
 	activation *activation
 	current    *dryRun     // nil unless this activation is itself a dry run
@@ -42,10 +44,11 @@ type dryRunOptions struct {
 	shouldCancel func(c *Context, name string) bool
 	// skipsCancelledChildren makes Child.Wait a skipped call if the child was cancelled with the run, instead of returning ErrCancelled.
 	skipsCancelledChildren bool
-	// beginsClean makes a Map assume that no process has crashed. Otherwise the Map also runs the items that a crashed process
-	// may have begun without storing anything.
+	// beginsClean makes a Map assume that no process has crashed, so that the Map begins no additional items. Without this option, a Map
+	// also runs the items that a crashed process may have begun without storing anything.
 	beginsClean bool
-	// precedesReplay is set if the real replay follows. The dry run then logs a panic, and leaves the check of open actions to that replay.
+	// precedesReplay is set for the dry run of Options.Strict. That dry run logs a panic of the workflow. If the function returns, the dry
+	// run does not call resolveOpenActions, because the real replay will.
 	precedesReplay bool
 	// abort, if not nil, is closed when the dry run must end although the function has not returned.
 	abort <-chan struct{}
@@ -127,8 +130,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	return result
 }
 
-// failOnPanic calls check, and turns a panic outside the workflow's branches into a bug. A dry run may read a run from a file that anyone
-// has edited, and no caller could recover a panic in its goroutine.
+// failOnPanic calls check. If check panics outside the workflow's branches, failOnPanic fails the activation with a bug. A saved run comes
+// from a file that may have been edited, and a panic in the goroutine of its dry run would otherwise crash the process.
 func (a *activation) failOnPanic(check func()) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -138,7 +141,8 @@ func (a *activation) failOnPanic(check func()) {
 	check()
 }
 
-// skipCall returns the outcome of a call that has no checkpoint in a dry run.
+// skipCall invents a checkpoint for a call that has none in a dry run. It stops the branch instead if the dry run has no skips left or has
+// failed, or if no stored call is left to reach and shouldCancel is nil.
 func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	a.locked(func() {
@@ -183,8 +187,9 @@ func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 	return 0
 }
 
-// noteReachedLocked adds a call to dryRun.reached if the call has a checkpoint, or is a step that was interrupted or is retrying with
-// IgnoreCancel. Other retrying steps are left out: a cancellation may end their retries, so the function need not reach them first.
+// noteReachedLocked adds a call to dryRun.reached if a cancelled run must reach the call before the cancellation takes effect. That is the
+// case for a call with a checkpoint, for an interrupted step, and for a retrying step with IgnoreCancel. It is not the case for any other
+// retrying step, because a cancellation may end its retries.
 func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) {
 	a, d := dr.activation, dr.current
 	if d != nil && (cp != nil || a.position.unreachedBegunSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
@@ -211,9 +216,11 @@ func (dr *dryRunner) noteSelectSources(w waitCall) {
 	}
 }
 
-// resolveWaitForCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. ErrCancelled could make
-// the function return before it has reached all checkpoints. A dry run records the child's ID, so that this can be checked. A real
-// activation that began before the cancellation has made no dry runs, so it restarts to make them if any checkpoint is still unreached.
+// resolveWaitForCancelledChild returns the outcome of Child.Wait for a child that was cancelled with its parent. If Wait returns
+// ErrCancelled, the function may return before it has reached a completed step, and so never undo that step.
+//
+// A dry run therefore records the child's ID for blockIfChildHidesCheckpoints. A real activation that began before the cancellation has not
+// made that check. If a checkpoint is still unreached, the activation restarts, so that the next one makes the check.
 func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
 	a, d := dr.activation, dr.current
 	if d == nil {

@@ -53,7 +53,7 @@ type replayReport struct {
 	unreached []string
 	added     []string // the waits of the replay that the run has not stored
 	end       string   // the result of dryRun.describeEnd
-	remedy    string   // for unreached, or else for added
+	remedy    string   // the advice for the oldest call in unreached, or for added if unreached is empty
 }
 
 func (r replayReport) isUnreached(name string) bool { return slices.Contains(r.unreached, name) }
@@ -75,7 +75,8 @@ func (a *activation) checkLoadedRun() replayReport {
 	}
 	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done()})
 	report := replayReport{id: a.generationID(), failure: d.activationFailure, end: d.describeEnd(), remedy: addedWaitRemedy}
-	// A schedule names its sleep after its next time, which jitter or a deploy may change. Engines wake it to apply that change.
+	// The calls of a schedule's own run are not compared. The name of its sleep contains the next scheduled time, which jitter or a deploy
+	// may change. That is no conflict, because engines wake the schedule to apply such a change.
 	if report.failure != nil || runformat.IsSchedule(a.initial.ID, a.initial.DefinitionID) {
 		return report
 	}
@@ -100,9 +101,9 @@ func (a *activation) checkLoadedRun() replayReport {
 	return report
 }
 
-// loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over if the run has
-// continued as new, because some of the checkpoints may have been deleted during the read. It also starts over if a suspended
-// run has changed, because its waits must not be newer than the checkpoints.
+// loadForReplayCheck reads a run and its checkpoints, and writes nothing. It then reads the run again, and starts over in two cases. If the
+// run has a new generation, the old one's checkpoints may have been deleted during the read. If the run has changed and is now suspended,
+// it may wait at a call that follows checkpoints which the read has missed. Either case would cause a false conflict.
 func (a *activation) loadForReplayCheck(id string) error {
 	for {
 		before := a.initial

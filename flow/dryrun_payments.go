@@ -6,23 +6,25 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file keeps a cancelled run from making calls in search of checkpoints that need no undoing.
+// This file limits how far a cancelled run continues in order to reach its checkpoints. Such a run makes no extra calls for checkpoints
+// that its function need not undo, and must not begin a new payment by mistake. A payment is a step with its own IgnoreCancel.
 
-// missesPayment reports whether the dry run d has missed a payment that has begun. A step that release 3 or 4 stored has no role, so it may
-// be a payment, and counts as one.
+// missesPayment reports whether the dry run d has missed a payment that has begun. Releases 3 and 4 of this library stored no role with a
+// step. Such a step may be a payment, so it counts as one.
 func (dr *dryRunner) missesPayment(d dryRun) bool {
 	return slices.ContainsFunc(dr.activation.begunSteps(runformat.PaymentRole, ""), func(name string) bool {
 		return d.stepsByName[runformat.ParseCall(name).Name] == nil
 	})
 }
 
-// reachesAllToUndo reports whether the function uses actions, and d has reached its payments. The engine undoes the actions, so the
-// function need not reach any other checkpoint.
+// reachesAllToUndo reports whether the function uses actions, and the dry run d has reached every payment that has begun. The engine undoes
+// the actions itself, so a cancellation need not wait for the function to reach any other checkpoint.
 func (dr *dryRunner) reachesAllToUndo(d dryRun) bool {
 	return (dr.activation.history.HasActions() || dr.hasMetAction) && !dr.missesPayment(d)
 }
 
-// noteIfExtraCallLocked reports whether the cancelPlan allows the named call as an extra call, and notes that for the next commit.
+// noteIfExtraCallLocked reports whether the cancelPlan allows the named call as an extra call; see extraCallAllowance. If so, the next
+// commit sets the run's ExtraCallIn, which blockGuessedPayment reads in later activations.
 func (dr *dryRunner) noteIfExtraCallLocked(c *Context, name string) bool {
 	isExtra := dr.cancelPlan.mayHaveCheckpointAheadLocked(c, name)
 	dr.hasMetExtraCall = dr.hasMetExtraCall || isExtra
@@ -35,12 +37,12 @@ func (dr *dryRunner) applyLocked(r *run) {
 	}
 }
 
-// blockGuessedPayment keeps a cancelled run from beginning a payment by mistake. A cancelled run continues to execute steps until it has
-// reached all its checkpoints. If a deploy has removed a completed approval step, the run can never reach that checkpoint. It would then
-// go on to charge for the cancelled order, and ship it. The rule applies only if none of the unreached checkpoints is a payment.
+// blockGuessedPayment blocks a cancelled run that is about to begin the payment s by mistake. A cancelled run may execute extra steps to
+// reach its checkpoints. If a deploy has removed a completed approval step, the run can never reach that checkpoint, and would go on to
+// charge for the cancelled order. The rule applies only if the dry run has missed no payment.
 //
-// The run's first payment is also blocked if the run has already made another new call to get there. A later payment is not, because it
-// may be a refund.
+// A payment is blocked if it would be an extra call itself. The run's first payment is also blocked if an earlier extra call has led to it.
+// A later payment is not blocked for that reason, because it may be a refund.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	a, l := dr.activation, dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {

@@ -14,14 +14,15 @@ type cancelPlan struct {
 	callsToReach branchPathsByCall // the calls that the function must reach before it is cancelled
 	guessed      branchPathsByCall // the calls whose results the dry run had to guess
 	extraCallAllowance
-	forbidsPayments bool // the dry run has missed a checkpoint, but no payment
+	forbidsPayments bool // the dry run has missed a checkpoint, but has reached every begun payment; see blockGuessedPayment
 }
 
-// extraCallAllowance says which extra calls a cancelled run may make. An extra call executes in spite of the cancellation, because a wrong
-// guess of its result may have kept the dry run from reaching a checkpoint. The dry run is then repeated with the real result.
+// extraCallAllowance says which extra calls a cancelled run may make. A dry run guesses the result of a call that has no checkpoint, and a
+// wrong guess can make the function return before it has reached a stored checkpoint. An extra call executes in spite of the cancellation,
+// to obtain the real result. The dry run is then repeated with that result.
 type extraCallAllowance struct {
 	earlierStopsToReach    branchPathsByCall // calls where the run was waiting before the deploy, and that the dry run reached after a guess
-	missedEarlierStop      bool
+	missedEarlierStop      bool              // the dry run did not reach a call at which the run was waiting
 	allowsStepsAndMaps     bool
 	allowsChildrenAndWaits bool   // children and sleeps may execute; a wait for a signal or a Select may do so only if it is lastGuessed
 	lastGuessed            string // the last call with a guessed result, which has most likely made the dry run fail
@@ -35,14 +36,14 @@ const maxExtraStepAttempts = 20
 // These constants limit the calls that a cancelled run makes to find checkpoints that a dry run has missed. Otherwise a removed step could
 // delay the cancellation forever. "MissedStop" means that the dry run did not reach a call at which the real run had been waiting.
 //
-// The outcome of the dry run decides what the cancelled run may execute. A run can exceed these bounds.
+// The outcome of the dry run decides what the cancelled run may execute. A run can exceed these bounds; see chooseExtraCalls.
 //   - If the dry run made a guess and then reached the call at which the run had been waiting, the calls before it may execute.
 //   - If the dry run missed that call and failed, up to 1,000 steps may execute.
 //   - If the dry run missed that call and did not fail, up to 20 steps may execute, or none if it needed more than 20 guesses.
 //   - If the dry run failed in any other case, up to 5 steps may execute.
 const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
 
-// planIfCancelled makes the dry runs that precedesCheckpoint needs, if the run is cancelled. Call it before the real replay.
+// planIfCancelled makes the dry runs of a cancelled run, and sets the cancelPlan for precedesCheckpoint. Call it before the real replay.
 func (dr *dryRunner) planIfCancelled() {
 	if a := dr.activation; a.initial.Cancel && dr.cancelPlan == nil && !a.initial.IsUndoing() && a.position.unreachedCount() > 0 {
 		dr.cancelPlan = dr.planCancellation()
@@ -123,12 +124,16 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 	})
 }
 
-// chooseExtraCalls decides which calls a cancelled run still makes to find checkpoints that the dry run d missed, through a wrong guess or
-// a removed call. newer is the number of checkpoints stored after the missed ones. Each counts as a call already spent on that search.
+// chooseExtraCalls decides which extra calls a cancelled run may make to find the checkpoints that the dry run d has missed. Either a wrong
+// guess has hidden those checkpoints, or a deploy has removed their calls. newer is the number of checkpoints that were stored after the
+// missed ones. Each counts against the limits, because it may be the result of an earlier extra call.
 //
-// The comment on maxCallsAfterFailedDryRun lists the limits. After a missed stop, the first five calls may also be children and sleeps. If
-// the dry run has failed too, they may include a wait for a signal that was the last guess, and steps are retried without limit. The limits
-// are checked only when a guessed call gets its result, so a series of Do steps, or concurrent branches, can exceed them.
+// The comment on maxCallsAfterFailedDryRun lists the limits for steps. If d has missed a call at which the run was waiting, the first five
+// extra calls may also be children and sleeps. If d has failed as well, those five may include a wait for a signal whose result was d's
+// last guess, and maxExtraStepAttempts does not apply.
+//
+// The limits are checked again only when a call with a guessed result gets its checkpoint. So a series of Do steps, which have no result to
+// guess, can exceed the limits. So can concurrent branches.
 //
 // planCancellation also allows five steps if the dry run has missed no checkpoint, but has failed before a step that must finish.
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
@@ -220,8 +225,9 @@ func (l *cancelPlan) isOutdated(h *runlog.History) bool {
 	return !allKeysMatch(l.guessed, func(name string) bool { return h.Get(name) == nil })
 }
 
-// hasYetToReachAnyLocked reports whether this branch has yet to reach an entry of calls, and deletes the entries already reached. It does
-// not rely on the order of calls in the dry run, which varies if the workflow ranges over a Go map. stateMu must be held.
+// hasYetToReachAnyLocked reports whether calls has an entry that the replay has not reached, ignoring those of concurrent branches. It
+// deletes reached entries from calls as it finds them. It does not rely on the order of calls in the dry run, because that order varies if
+// the workflow ranges over a Go map. stateMu must be held.
 func (c *Context) hasYetToReachAnyLocked(calls branchPathsByCall) bool {
 	for name, path := range calls {
 		if c.activation.position.usedNames[name] {
@@ -233,8 +239,8 @@ func (c *Context) hasYetToReachAnyLocked(calls branchPathsByCall) bool {
 	return false
 }
 
-// mayHaveCheckpointAheadLocked reports whether the named call is made in spite of the cancellation, to learn a result that the dry run had
-// to guess. The real result may lead the function to a checkpoint that the guess has hidden. stateMu must be held.
+// mayHaveCheckpointAheadLocked reports whether the named call may execute as an extra call, in spite of the cancellation. Its real result
+// may lead the function to a checkpoint that the dry run has missed because of a wrong guess. stateMu must be held.
 func (l *cancelPlan) mayHaveCheckpointAheadLocked(c *Context, name string) bool {
 	a := c.activation
 	switch {

@@ -18,7 +18,7 @@ func (d dryRun) waits() map[string]bool {
 	return waits
 }
 
-// describeEnd completes a sentence whose subject is the replay.
+// describeEnd says how the dry run ended, in words that follow "the replay" in an error.
 func (d dryRun) describeEnd() string {
 	if len(d.stoppedAt) == 0 {
 		return "returns"
@@ -26,8 +26,9 @@ func (d dryRun) describeEnd() string {
 	return "stops at " + quoteNames(slices.Collect(maps.Keys(d.stoppedAt)))
 }
 
-// hasStoredAllWaits reports whether a replay with unchanged code stops exactly at the run's stored waits. That holds if a complete replay
-// has suspended the run, and none of those waits has got a checkpoint since then, from a child or a former lease holder.
+// hasStoredAllWaits reports whether a replay with unchanged code would stop exactly at the run's stored waits. That requires that a
+// complete replay has suspended the run, and that none of the waits has got a checkpoint since then. A child or a former lease holder can
+// store such a checkpoint, and the replay would then continue past that wait.
 func (a *activation) hasStoredAllWaits() bool {
 	r := a.initial
 	if !r.isSuspended() || r.Blocked.Pending || r.isDelayed() || r.isQueued() {
@@ -39,8 +40,8 @@ func (a *activation) hasStoredAllWaits() bool {
 	})
 }
 
-// mayWaitForChild reports whether name is a wait for a child at which r may be suspended. Only ActivePath records such waits. If that list
-// was truncated, any child may be among the missing ones.
+// mayWaitForChild reports whether name is a wait for a child, and r may be suspended at that wait. Only the list in ActivePath records such
+// waits. If the list was truncated, the run may be waiting for any child.
 func (r *run) mayWaitForChild(name string) bool {
 	return runformat.ParseCall(name).Kind == runformat.ChildKind &&
 		(len(r.ActivePath) >= texts.MaxBytes || strings.Contains(asListItem(r.ActivePath), asListItem(name)))
@@ -48,8 +49,8 @@ func (r *run) mayWaitForChild(name string) bool {
 
 func asListItem(name string) string { return ", " + name + ", " }
 
-// compareWaits returns the run's waits for slots and children that a replay lacks, and all waits of the replay that the run lacks.
-// hasStoredAllWaits must be true.
+// compareWaits makes a dry run, and compares its waits with those of the stored run. missing lists the run's waits for slots and children
+// that the dry run lacks. added lists the dry run's waits, of any kind, that the run lacks. hasStoredAllWaits must be true.
 func (a *activation) compareWaits() (missing, added []string) {
 	r := a.initial
 	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done(), beginsClean: true})

@@ -31,19 +31,22 @@ const (
 	maxQueuedBytes       = 1 << 20
 )
 
-// stepsPerPipelineFlush makes a branch store its queue after every tenth step with MayRepeatAfterCrash. If step 10 has no checkpoint, a
-// crashed process with the same code thus cannot have begun step 11, and a cancellation may skip step 11. Do not change the number, because
-// old and new releases run together during a deploy.
+// stepsPerPipelineFlush makes a branch store its queue after every tenth step with MayRepeatAfterCrash. So if step 10 has no checkpoint, a
+// crashed process with the same code cannot have begun step 11, and a cancellation may skip step 11.
+//
+// Do not change the number, because old and new releases run together during a deploy. If they flushed at different steps, one could cancel
+// a step that the other had executed before it crashed, and the function would never undo that step.
 const stepsPerPipelineFlush = 10
 
-// These are the delays between queueing a first checkpoint and storing the queue, which let fast steps share one insert. A custom clock
-// indicates a test. The longer delay makes a test's writes repeatable, and makes a simulated crash lose the whole queue.
+// These are the delays between queueing a first checkpoint and storing the queue. The delay lets fast steps share one insert. An engine
+// with a custom clock is assumed to be in a test. Its longer delay makes the writes repeatable, and a simulated crash lose the whole queue.
 const (
 	defaultPipelineDelay     = time.Millisecond
 	customClockPipelineDelay = time.Second
 )
 
-// preparePipelineForStep stores the queue before a step without MayRepeatAfterCrash, which must not act on results that can be lost.
+// preparePipelineForStep stores the queued checkpoints before a step without MayRepeatAfterCrash. Otherwise that step could act on a queued
+// result, such as a price, which a crash then loses. The next process would compute the price again, and might get another.
 func (c *Context) preparePipelineForStep(s *step) {
 	if !s.MayRepeatAfterCrash {
 		c.flushPipeline()
@@ -60,8 +63,8 @@ func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
-		// Do not call flushPipeline, which would record that every process flushes here. Another process may have got a small result from this
-		// step, and only queued it.
+		// Do not call flushPipeline, which tells the cancelGuard that every process flushes here. A crashed process may have got a small
+		// result from this step, queued it, and gone on to execute later steps. A cancellation must not skip those steps.
 		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:
@@ -99,6 +102,7 @@ func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 
 // flushPipeline stores the queued checkpoints, and stops the branch if that fails. It also tells the cancelGuard that no process can have
 // passed this point with unstored checkpoints. So call it only where every process flushes, regardless of the results of its steps.
+// Otherwise a cancellation could skip a later step that a crashed process has executed.
 func (c *Context) flushPipeline() {
 	c.stopIf(c.activation.pipeline.flush())
 	c.cancelGuard.flushedPipeline()

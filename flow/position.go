@@ -1,7 +1,7 @@
 package flow
 
-// replayPosition tracks which of the stored calls a replay has reached. A replay has caught up once it has come as far as earlier
-// activations. Until then, any new call must have been added by a deploy. activation.stateMu guards the fields.
+// replayPosition tracks which of the stored calls a replay has reached. If the replay meets a new call before it has come as far as earlier
+// activations did, a deploy must have added that call. activation.stateMu guards the fields.
 type replayPosition struct {
 	activation             *activation
 	usedNames              map[string]bool
@@ -57,11 +57,13 @@ func hasAttempt(call callState) bool {
 	return call.Attempts > 0 || call.Postponed > 0 || call.Interrupted
 }
 
-// mustFinishBeforeCancel reports whether a cancelled run must retry the step: an attempt has no outcome, or failed with IgnoreCancel set.
+// mustFinishBeforeCancel reports whether a cancelled run must attempt the step again. That is the case if an attempt has no stored outcome,
+// and so may have had an effect, or if the step has IgnoreCancel and has failed.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCallsLocked sets ReachedAt of reached calls to the checkpoint count plus one (0 means unset). After a deploy, a cancelled run
-// may execute a limited number of new calls to reach such a call again. The checkpoints added since ReachedAt count against that limit.
+// markReachedCallsLocked records in ReachedAt how many checkpoints the run had when a replay last reached a call, plus one so that 0 means
+// unset. If a deploy makes the replay miss that call, a cancelled run may make a limited number of extra calls to reach it again. The
+// checkpoints that were added since ReachedAt count against that limit.
 func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
 		// Freeze ReachedAt once the run is cancelled. Otherwise each replay would restart the count, and could delay the cancellation forever.
@@ -73,7 +75,8 @@ func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	}
 }
 
-// checkpointsSinceReached counts the checkpoints that were stored after a replay last reached the call, or all if that is unknown.
+// checkpointsSinceReached counts the checkpoints that were stored after a replay last reached the call. If the call has no ReachedAt, it
+// counts all checkpoints.
 func (p *replayPosition) checkpointsSinceReached(name string) int {
 	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
 }
@@ -82,7 +85,8 @@ func (p *replayPosition) hasReachedAllStopsLocked() bool {
 	return len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, func(name string) bool { return p.usedNames[name] })
 }
 
-// markAddedCallsLocked marks new calls as added by a deploy, if the replay met them before it got as far as earlier activations.
+// markAddedCallsLocked sets Added on the new calls if the replay has not come as far as earlier activations did. A deploy must have
+// inserted such a call, so restore does not count it as a point at which the run had stopped.
 func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
 	if p.unreachedCountLocked() == 0 || p.hasReachedAllStopsLocked() {
 		return

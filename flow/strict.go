@@ -41,8 +41,9 @@ func (c *Context) HasCall(name string) bool {
 	return slices.ContainsFunc(names, a.isStoredCall) || c.isAtRewoundCall(names)
 }
 
-// isAtRewoundCall reports whether the run was last rewound to one of the names, and has stored no call since then that lies ahead of this
-// branch. Such a call shows that the run has gone on without the rewound one, perhaps to a renamed step whose effect it would repeat.
+// isAtRewoundCall reports whether the run was last rewound to a call in names, and has still to repeat that call. It returns false if a
+// call that was stored after the rewind lies ahead of this branch, because the run has then gone on without the rewound call. For example,
+// the run may have executed the same step under a new name, and making the old call too would repeat the effect.
 func (c *Context) isAtRewoundCall(names []string) bool {
 	a := c.activation
 	rewind := a.initial.CurrentRewind()
@@ -54,7 +55,7 @@ func (c *Context) isAtRewoundCall(names []string) bool {
 	defer a.stateMu.Unlock()
 	return !slices.ContainsFunc(a.storedCalls(), func(name string) bool {
 		call := a.initial.Calls[name]
-		isNewer := !isExcepted[name] && !call.Cancelled // a rewind keeps the state of no other call
+		isNewer := !isExcepted[name] && !call.Cancelled // a rewind keeps only excepted and cancelled calls
 		branch := call.Branch
 		if cp := a.history.Get(name); cp != nil {
 			isNewer = cp.Seq >= rewind.NextSeq && !isChildResult(name) // a child's result has no branch, but its start has
@@ -77,8 +78,9 @@ func (a *activation) storedCalls() []string {
 	return slices.AppendSeq(names, maps.Keys(a.history.All()))
 }
 
-// missedCalls returns the calls that the dry run d has not reached, apart from unreached exceptions of a rewind. It adds childWaitCall if d
-// has called Child.Wait for fewer children than the stored run has.
+// missedCalls returns the entries of calls that the dry run d has not reached. It omits a call that a rewind has kept through
+// Rewind.Except, if no replay has reached that call since. It adds childWaitCall if d has waited for fewer children than the stored run
+// has.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	waits := d.waits()
 	isExcepted := a.initial.unreachedExceptions()
@@ -95,8 +97,8 @@ func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	return calls
 }
 
-// checkIfStrict makes the dry run of Options.Strict, and records whether it blocks the run. A check during the real replay would come too
-// late: an earlier branch or call could already have begun a step, or stored a Keep.
+// checkIfStrict makes the dry run of Options.Strict, and sets strictBug if the run must be blocked. A check during the real replay would
+// come too late: by the time it found a missed call, the changed code could already have begun a step, or stored a Keep.
 func (a *activation) checkIfStrict() error {
 	r, dr := a.initial, &a.dryRuns
 	if !a.opts.Strict || r.IsUndoing() || runformat.IsSchedule(r.ID, r.DefinitionID) {
@@ -111,8 +113,9 @@ func (a *activation) checkIfStrict() error {
 		dr.strictBug = a.missedCallsBug(d, a.missedCalls(d, calls))
 	}
 	if dr.strictBug != nil || len(r.CurrentExceptions().Unreached) == 0 {
-		// The dry run has found the stored calls, so a cancellation needs no further dry runs. It must still wait until the real replay has
-		// reached those calls, because a function that ranges over a Go map can make a new call first.
+		// This plan saves the dry runs of a cancellation. The cancellation must still wait until the real replay has reached the same calls
+		// as this dry run. A function that ranges over a Go map can make a new call first, and ErrCancelled from that call would hide the
+		// others.
 		dr.cancelPlan = &cancelPlan{callsToReach: d.reached}
 	}
 	if dr.strictBug == nil {

@@ -11,27 +11,29 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file words the remedies for a missed call, for Options.Strict and CheckReplay. A replay cannot distinguish an added call from a
-// renamed one, so each remedy begins with its condition. None is a plain rollback, which would block the runs of the wrong deploy.
+// This file has the advice in the errors of Options.Strict and CheckReplay about a missed call. A replay cannot distinguish an added call
+// from a renamed one, so each remedy begins with the case to which it applies. No remedy suggests a plain rollback, because the old code
+// would then block the runs that have stored calls of the new code.
 
 const (
 	beginWithVersion = "begin the function with v := flow.Version(c, n) for a new version n"
 	keepWithVersion  = "let older runs keep it with flow.Version."
-	// A run that kept its wait under HasCall would time out unnoticed once the sender uses the new name.
+	// The remedy for a renamed signal does not use HasCall. A run that waited only for the old name would time out unnoticed once the
+	// sender uses the new name.
 	readBothNames = "If the signal was renamed, read both names (docs/flow/signals.md#renaming-a-signal): "
 
 	addedWaitRemedy = "If a branch or a source of Select was added, " + beginWithVersion + ", and add it only if v >= n."
 	unchangedRemedy = "If the code has not changed, make it deterministic, for example by sorting the keys of a Go map."
 )
 
-// differenceBug returns the error for a missed call. causes.ParseDifference reads its first two lines. Earlier releases group runs by the
-// first line, and mask only one name in it, so a new call is named in the remedy.
+// differenceBug returns the error for a missed call. causes.ParseDifference parses the error's first two lines. Keep the name of a new call
+// out of the first line: earlier releases group blocked runs by that line, and mask only one name in it.
 func (a *activation) differenceBug(call, remedy string) error {
 	return bugf("workflow %q does not reach the stored call %q\n%s", a.initial.DefinitionID, call, remedy)
 }
 
-// compareAge orders calls from the oldest checkpoint. A report is about the oldest missed call, so that it is the same for runs that have
-// come further.
+// compareAge orders calls by their checkpoints, oldest first. An error names the oldest missed call, so that runs which one deploy has
+// broken get the same error, however far each has come.
 func (a *activation) compareAge(x, y string) int {
 	return cmp.Or(cmp.Compare(a.seqOf(x), a.seqOf(y)), cmp.Compare(x, y))
 }
@@ -90,15 +92,16 @@ func hasCallExpression(name string) string {
 	return "c.HasCall(" + strconv.Quote(name) + ")"
 }
 
-// newCallBefore returns a call that is new to the run, and at which the dry run d has stopped instead of reaching missed, or "". A stop in
-// another branch does not count, and neither does one after a later checkpoint, because unchanged code stops there too.
+// newCallBefore returns a call that a deploy seems to have added before missed, or "". That is a call which is new to the run, and at which
+// the dry run d has stopped. A call in a concurrent branch does not count. Nor does any call if d has reached a checkpoint that is newer
+// than missed: d has then passed the place of missed, and unchanged code would stop at a new call too.
 func (a *activation) newCallBefore(d dryRun, missed string) string {
 	branch := branchPath(a.initial.Calls[missed].Branch) // empty for a wait of an earlier release, so every branch counts
 	if cp := a.history.Get(missed); cp != nil {
 		branch = branchPath(cp.Branch)
 	}
 	for name, path := range d.reached {
-		// A deploy may add these calls anywhere, so their age says nothing about their place.
+		// A deploy may add Version or Now anywhere, so a newer checkpoint of theirs does not show that d has passed the place of missed.
 		isAddable := name == runformat.VersionCall || runformat.ParseCall(name).Kind == runformat.NowKind
 		if !isAddable && a.history.Get(name) != nil && a.seqOf(name) > a.seqOf(missed) && !path.isConcurrentWith(branch) {
 			return ""

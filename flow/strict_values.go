@@ -14,8 +14,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// valueChecker makes an activation and its dry runs reject a stored value that would lose a member when it is decoded. It remembers the
-// values that need no further check. It is safe for concurrent use, and a nil valueChecker checks nothing.
+// valueChecker makes an activation and its dry runs reject a stored value that would lose a JSON member when it is decoded, as after a
+// deploy has renamed a field. wholeValues remembers the values that lose nothing, so that each is checked only once. A valueChecker is safe
+// for concurrent use, and a nil one checks nothing.
 type valueChecker struct{ wholeValues sync.Map }
 
 // checkedValue is a key of wholeValues. typ is nil for a result that the activation has encoded.
@@ -42,7 +43,8 @@ func decodeInput[In any](c *Context, input payload) In {
 }
 
 // decodeCheckpoint decodes the value of cp. It returns a bug if the value does not decode, or if a.values is set and decoding would lose a
-// JSON member. Of a signal, only the members that the run has read count.
+// JSON member. A signal may have members that the workflow has never decoded, so a signal is rejected only if cp.Read, the value that the
+// run first decoded, would lose a member too.
 func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	subject := "the checkpoint " + cp.Name
 	if cp.Resolved && a.initial.IsUndoing() { // Rewind refuses a run that is undoing, so name another remedy
@@ -73,8 +75,9 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	return v, err
 }
 
-// checkOpenActions returns a bug if an action may still be attempted or undone, and its stored input or result does not decode or would
-// lose a member. It does not call the workflow function, so it also covers a run that is undoing its actions.
+// checkOpenActions checks the stored input and result of each action that may still be attempted or undone. It returns a bug if such a
+// value does not decode, or would lose a member. It does not call the workflow function, so it also works for a run that is undoing its
+// actions.
 func (a *activation) checkOpenActions() error {
 	if a.values == nil || !a.history.HasActions() {
 		return nil

@@ -21,7 +21,7 @@ func (a *activation) applyChildWaitsLocked(r *run) {
 	}
 }
 
-// sourcesToStore returns the value of callState.Sources for a wait that has none yet.
+// sourcesToStore returns the value of callState.Sources: the names of a Select's sources as JSON, or "" for another wait or without Strict.
 func (a *activation) sourcesToStore(w waitCall) string {
 	if !a.opts.Strict || w.sources == nil {
 		return ""
@@ -37,7 +37,7 @@ func (w waitCall) sourceNames() (names []string) {
 	return names
 }
 
-// blockIfSourceIsLost makes a strict check fail if an unfinished Select lacks a source with which it began to wait.
+// blockIfSourceIsLost fails a dry run of a strict engine if an unfinished Select no longer has a source with which it began to wait.
 func (c *Context) blockIfSourceIsLost(w waitCall) {
 	a := c.activation
 	if !a.opts.Strict || !a.dryRuns.isActive() || a.history.Get(w.name) != nil {
