@@ -5,8 +5,8 @@ import "time"
 // admissionTimes holds the times at which a passLoop admitted its latest tickets, oldest first.
 type admissionTimes []time.Time
 
-// A slot counts as reused quickly if it is assigned twice within quickSlotReuseWindow. When work ends that fast, the passes are the
-// bottleneck, so it pays to wait and refill several slots in one pass.
+// A slot counts as reused quickly if it is assigned twice within quickSlotReuseWindow. When work ends that fast, the passes limit the
+// throughput. A passLoop then waits briefly for more holders to finish, so that one pass refills several slots.
 const quickSlotReuseWindow = 60 * time.Millisecond
 
 func (a *admissionTimes) recordAdmission() {

@@ -18,13 +18,13 @@ const (
 	// maxExceptKeys is how many keys without a free slot a query may exclude. It keeps the query below MongoDB's 16 MiB. If there are more
 	// such keys, the chooser reads their waiters and skips them.
 	maxExceptKeys = 50_000
-	// entriesPerFullKey sizes the next query of a split limit after a page in which no key had a free slot. The next page has this many index
-	// entries for each key of that page, up to maxKeysPerRead.
+	// entriesPerFullKey applies to a split limit when no key in a page of waiters has a free slot. The next query then reads this many
+	// index entries for each key of that page, up to maxKeysPerRead in all.
 	entriesPerFullKey = 32
 )
 
-// ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. It writes
-// nothing to the database; the pass commits the result.
+// ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. Its
+// choices take effect only when the pass commits the limit.
 type ticketChooser struct {
 	runStore               admin.FlowSupport
 	limit                  *limitState
@@ -36,8 +36,9 @@ type ticketChooser struct {
 
 	newHolders []holder
 	queuesRead []*keyQueue
-	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A finished
-	// run is still in the index if it was finished by an earlier release, which knew nothing of limits.
+	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A
+	// finished run still has an entry if it was finished by an earlier release of this library, which had no limits and so did not remove
+	// the entry.
 	finishedRunsInIndex, runsWithMalformedEntry []string
 }
 
@@ -74,7 +75,8 @@ func (c *ticketChooser) chooseTickets(ctx context.Context) error {
 func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFilter, head waiterPage) error {
 	current, hasRound := c.limit.Rounds[strconv.Itoa(*level.priority)]
 	if last := head.waiters[len(head.waiters)-1].key; hasRound && !head.hasAllWaiters && last == current.Key {
-		// The round continues after the last key of head. Usually no later key has waiters, and checking that once here saves queries below.
+		// The unfinished round continues after the last key of head, so head has none of the round's remaining waiters. Usually no later
+		// key has waiters. Checking that once here can save a query in each call of chooseOnePerKey below.
 		after := level
 		after.afterKey = &last
 		next, err := c.readWaiters(ctx, after, 1)
@@ -124,7 +126,7 @@ func (c *ticketChooser) chooseOnePerKey(
 		// Size the next page by the number of keys in this one. Only one entry per key is needed, so a large page would be wasted on a key
 		// with thousands of waiting runs.
 		size := min(2*max(len(queues), 1), c.remainingAdmissions()+1)
-		if areAllFull && c.limit.IsSplit { // only their records show that keys are full, and thousands more may follow
+		if areAllFull && c.limit.IsSplit { // a query cannot exclude a full key before its records are read, and thousands may follow
 			size = min(entriesPerFullKey*len(queues), maxKeysPerRead)
 		}
 		if p, err = c.readWaiters(ctx, f, size); err != nil {
@@ -159,7 +161,7 @@ func (c *ticketChooser) chooseOnePerQueue(
 	return served, nil
 }
 
-// keyQueue holds the waiting tickets of one key and priority that have been read so far.
+// keyQueue holds the waiting tickets of one key and priority that the chooser has read so far.
 type keyQueue struct {
 	priority         int
 	key              string
@@ -196,8 +198,9 @@ func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
 	for i, q := range queues {
 		slices.SortFunc(q.tickets, func(a, b holder) int { return strings.Compare(a.Ticket, b.Ticket) })
 		if i == len(queues)-1 && !p.hasAllWaiters {
-			// The page may have cut off further entries of this key, with tickets older than some that were read. Entries sort by their oldest
-			// ticket, so after n entries only the n oldest tickets are certain to precede all unread ones. Keep only those.
+			// The page may end before the last entry of this key, and an unread entry may list older tickets than some that were read.
+			// Entries sort by their oldest ticket, so after n entries only the n oldest tickets are certain to precede all unread ones.
+			// Keep only those, or a newer ticket could be admitted before an older one.
 			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
 		}
 	}
@@ -249,7 +252,7 @@ func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter
 	if err != nil {
 		return waiterPage{}, err
 	}
-	var all, firsts []waiter // firsts has each run's first waiter, which is where the index scan found the run
+	var all, firsts []waiter // firsts has each run's first matching waiter; a full page is complete only up to the last of these
 	for _, doc := range docs {
 		found, ok := f.parseMatchingWaiters(doc, isOtherIndex)
 		switch id := rawbson.String(doc.Lookup("_id")); {

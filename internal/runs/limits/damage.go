@@ -14,9 +14,11 @@ import (
 
 // This file keeps one damaged run from blocking the other runs that wait for the same limit.
 
-// handleRunUpdateError handles err, the result of changing a run's tickets. It returns no error for a deleted, oversized or damaged run,
-// because a retry would fail again. Other errors are not wrapped with %w, or the caller would mistake an ErrConflict on the run for one on
-// the limit. needsPass reports that the run no longer waits, so a new pass can assign its slot to another ticket.
+// handleRunUpdateError handles err, the result of changing a run's tickets. It does not pass on the error of a deleted, oversized or
+// damaged run, because a retry would fail again. needsPass reports that the run no longer waits, so a new pass can assign its slot to
+// another ticket.
+//
+// Other errors are returned without %w. Otherwise passLoop.run would mistake an ErrConflict on the run for a conflict on the limit.
 func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err error) (needsPass bool, _ error) {
 	var damage *mongostore.DamagedError
 	switch {
@@ -37,8 +39,11 @@ func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err 
 }
 
 // removeWaitingTickets removes a damaged run's waiting tickets from its indexed "tickets" field, so that passes stop choosing them. The run
-// keeps the slots that it has. To keep the run from waiting forever unnoticed, runStore.Nudge first gives it a due timer. The timer's
-// handler fails while the run is damaged, so operators see the run as stuck. After a repair, the handler's commit restores the field.
+// keeps the slots that it has.
+//
+// No pass will wake the run after that, so it could wait forever unnoticed. runStore.Nudge therefore first gives the run a due timer. The
+// timer's handler fails while the run is damaged, so operators see the run as stuck. After a repair, the handler's commit restores the
+// field.
 func (s *Set) removeWaitingTickets(ctx context.Context, id string) error {
 	if _, err := s.runStore.Nudge(ctx, id); err != nil {
 		return err

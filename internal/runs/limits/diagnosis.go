@@ -141,8 +141,8 @@ func (r *Report) idleHoldersBlockingKey(k KeyUse, idle []IdleHolder) (blocking [
 	return blocking
 }
 
-// diagnoseIdleHolders returns findings for the idle holders that no other finding has reported. They are a problem only if they take all
-// slots of a quota for which tickets wait, as two paused runs do under a Concurrency of 2.
+// diagnoseIdleHolders returns findings for the idle holders that no other finding has reported. Idle holders are a problem only if they
+// take all slots of a quota for which tickets wait, as two paused runs do under a Concurrency of 2.
 func (r *Report) diagnoseIdleHolders(idle []IdleHolder, isReported map[IdleHolder]bool) (all []Finding) {
 	counts, isFilled := map[string]int{}, map[string]bool{}
 	for _, h := range idle {
@@ -160,7 +160,7 @@ func (r *Report) diagnoseIdleHolders(idle []IdleHolder, isReported map[IdleHolde
 	return all
 }
 
-// Cause returns "paused", "dead-lettered" or "blocked", whichever an operator must resolve first.
+// Cause returns why the run is idle: "paused", "dead-lettered" or "blocked". If several apply, it returns the one to resolve first.
 func (h IdleHolder) Cause() string {
 	switch {
 	case h.IsPaused:

@@ -36,13 +36,14 @@ func (r runState) hasReleased(h holder) bool {
 	return !exists || r.isFinished() && (state == runformat.TicketWaiting || !r.isLeased)
 }
 
-// needsSlot reports whether the run, which has the ticket of h, may keep its slot.
+// needsSlot reports whether the run still has a use for the slot of h. An unfinished run always keeps the slot of its run-level ticket. It
+// keeps the slot of a step unless the run has no lease and cannot execute steps soon. The run must have the ticket of h.
 func (r runState) needsSlot(h holder) bool {
 	return !r.isFinished() && (h.Ticket == r.runLevelTicketID || r.isLeased || !r.cannotRunStepsSoon())
 }
 
-// cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A blocked
-// run has the status of a suspended one, but does not count as suspended here.
+// cannotRunStepsSoon reports whether the run is paused, dead-lettered or suspended, so that slots for its steps would go unused. A run that
+// a bug blocks has the same status as a suspended run, but does not count as suspended here.
 func (r runState) cannotRunStepsSoon() bool {
 	return r.isPaused || r.isDeadLettered || runformat.IsSuspended(r.status) && !r.isBlocked
 }
@@ -132,7 +133,7 @@ func (s *Set) IsLeased(ctx context.Context, id string) (bool, error) {
 	return runs[id].isLeased, err
 }
 
-// withoutTicketsOf removes the holders from all whose tickets are among those of others. It modifies all.
+// withoutTicketsOf returns the holders in all whose ticket ID does not occur in others. It overwrites the contents of all.
 func withoutTicketsOf(all, others []holder) []holder {
 	isOther := make(map[string]bool, len(others))
 	for _, h := range others {

@@ -38,17 +38,17 @@ type limitState struct {
 
 	LongestPer longestPeriods `json:"longest_per,omitzero"`
 	IsSplit    bool           `json:"split,omitempty"`
-	// Stamp increases with each commit of a pass, and is at least PassedAt in Unix microseconds. Unlike Version, it therefore keeps increasing
-	// if the document is deleted and created again. Records of starts carry it, so that older starts never replace newer ones. A pass of
-	// release 4 does not update it, which is how loadLimit detects such a pass.
+	// Stamp orders the commits of passes. It increases with each one, and is at least PassedAt in Unix microseconds. So unlike Version, it
+	// keeps increasing if the document is deleted and created again. Each record of starts has a stamp, so that a late write cannot replace
+	// newer starts with older ones. Release 4 updates PassedAt but not Stamp, which is how loadLimit detects a pass of that release.
 	Stamp          int64         `json:"stamp,omitempty"`
 	Release4SeenAt time.Time     `json:"release4_seen_at,omitzero"`
 	Sweep          sweepPosition `json:"sweep,omitzero"`
 }
 
-// longestPeriods has the longest Quota.Per that a limit has lately had, in total and for any key. Starts are kept for that long, even if
-// the current quota has no rate. Suppose that a key has used up its 100 starts a day, and an operator stops the key and then restores its
-// quota. If its starts had been dropped meanwhile, the key would get another 100 that day.
+// longestPeriods has the longest Quota.Per among a limit's current and recent quotas, for the total and for any key. Starts are kept for
+// that long, even if the current quota has no rate. Suppose that a key has used up its 100 starts a day, and an operator stops the key and
+// then restores its quota. If its starts had been dropped meanwhile, the key would get another 100 that day.
 type longestPeriods struct {
 	Total     time.Duration `json:"total,omitempty"`
 	PerKey    time.Duration `json:"per_key,omitempty"`
@@ -119,7 +119,8 @@ func (l *limitState) allQuotas() []Quota {
 }
 
 // mayLimitConcurrency reports whether any quota sets Concurrency, or the quotas are unknown. If so, holders must be kept until their work
-// ends. It checks even a declared quota that is overridden, because running work must count against it once the override is removed.
+// ends. A declared quota counts even while it is overridden. Otherwise the limit would forget the running work, and would admit too much
+// once an operator removes the override.
 func (l *limitState) mayLimitConcurrency() bool {
 	return l.Declared == nil || slices.ContainsFunc(l.allQuotas(), func(q Quota) bool { return q.Concurrency != 0 })
 }

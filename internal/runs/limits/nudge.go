@@ -32,7 +32,7 @@ type nudger struct {
 type nudgeState struct {
 	latestSend        *delayedTask // the most recent task for sending a nudge to this limit; it may have ended
 	isSendPending     bool         // latestSend has not sent its nudge yet, so a new nudge needs no task of its own
-	released          []holder     // the holders whose tickets this process has removed, and of which no pass or stored nudge knows yet
+	released          []holder     // the holders whose tickets this process has removed since the last call of takeReleased
 	lastSentAt        time.Time
 	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
 }
@@ -53,8 +53,8 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 // Nudge asks for a pass of the limit. It never blocks.
 func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
-// NudgeForChanges nudges each limit whose tickets in a run differ between before and after. It also notes the admitted tickets that were
-// removed, for takeReleased.
+// NudgeForChanges compares the tickets of a run before and after a change, and nudges each limit whose tickets differ. It also remembers
+// each removed ticket that had a slot, for takeReleased.
 func (n *nudger) NudgeForChanges(run string, version int64, before, after []runformat.IssuedTicket) {
 	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
 	for _, t := range after {
@@ -170,7 +170,8 @@ func (n *nudger) Flush(ctx context.Context) error {
 }
 
 // interceptNudges delivers this process's nudges for a limit to the returned channel instead of the database, until stop is called. If a
-// nudge is still in the channel, stop sends it to the database. Otherwise waiting tickets would get no pass until a Server next polls.
+// nudge is still in the channel, stop sends that nudge to the database. Otherwise the nudge would be lost, and waiting tickets would get no
+// pass until a Server next polls.
 func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
 	own := make(chan struct{}, maxAdmissionsPerPass)
 	n.mu.Lock()

@@ -24,9 +24,9 @@ const (
 
 // admissionPass holds the state of one pass, which frees the unused slots of a limit and assigns them to waiting tickets.
 //
-// Under a rate of 10 a minute, a run counts as one of the 10 as soon as a pass admits it. It stops counting a minute after a pass sees that
-// a worker has started it. If the minute began at admission instead, the limit would keep admitting 10 runs a minute while all workers are
-// busy. Those runs would later all begin at once, far above the rate.
+// Under a rate of 10 a minute, a run counts as one of the 10 as soon as a pass admits it. The run stops counting one minute after a pass
+// has seen that its work has begun. If the minute began at admission instead, the limit would keep admitting 10 runs a minute while all
+// workers are busy. Those runs would later all begin at once, far above the rate.
 type admissionPass struct {
 	*passLoop
 	limit                  *limitState
@@ -37,7 +37,7 @@ type admissionPass struct {
 
 	hasLimitChanged      bool                       // the limit in memory has changes that must be stored
 	isLimitCommitted     bool                       // this pass has stored the limit
-	needsImmediateRepeat bool                       // the pass has split the limit, or has stopped choosing at a bad index entry
+	needsImmediateRepeat bool                       // the pass has split the limit, made space in its document, or met a bad index entry
 	reachedMaxAdmissions bool                       // the pass stopped choosing tickets at maxAdmissionsPerPass, so slots may still be free
 	runsToReindex        []string                   // the IDs of the runs whose index entries are outdated or malformed
 	needsLeaseRecheck    bool                       // a finished run keeps a slot until its lease ends
@@ -90,9 +90,10 @@ func (p *admissionPass) commitAndAdmit(ctx context.Context, u *limitUsage) (err 
 	return p.commitLimit(ctx, u)
 }
 
-// expireStarts drops the starts that are too old for any rate. That needs no commit, because the next pass can drop them again. There is
-// one exception: compacted moves a start that is dated in the future back to now. That change must be stored, or each pass would move the
-// start to a later now, and it would keep counting against the rate.
+// expireStarts drops the starts that are too old for any rate. That alone needs no commit, because the next pass can drop them again.
+//
+// A commit is needed if compacted has moved a start that is dated in the future back to now. Otherwise each pass would move that start to
+// its own current time, and the start would keep counting against the rate.
 func (p *admissionPass) expireStarts() {
 	current := func(s startCountsByTime, q Quota, longest time.Duration) startCountsByTime {
 		kept := s.compacted(p.now, q, longest)
@@ -109,7 +110,8 @@ func (p *admissionPass) expireStarts() {
 }
 
 // reconcileHoldersWithRuns frees the slots whose tickets are gone, and notes which runs need an update. It returns the holders whose starts
-// must be recorded. Runs do not release slots themselves, because a crash just before the release would leak the slot.
+// must be recorded. A run only removes its ticket, and never updates the limit itself. If it had to make that second write, a crash between
+// the two would leak the slot.
 func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) (begun []holder) {
 	l, limitsConcurrency := p.limit, p.limit.mayLimitConcurrency()
 	var kept []holder
@@ -137,7 +139,8 @@ func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) (begu
 	return begun
 }
 
-// planRelease arranges for the slot of h to be freed if its run has no further use for it.
+// planRelease arranges for the slot of h to be freed if its run has no further use for it. If the run has finished, a later pass checks
+// whether its lease has ended. If the run cannot execute steps soon, this pass revokes the slot.
 func (p *admissionPass) planRelease(h holder, r runState) {
 	if r.isFinished() {
 		p.needsLeaseRecheck = true
@@ -146,8 +149,8 @@ func (p *admissionPass) planRelease(h holder, r runState) {
 	}
 }
 
-// recordStarts adds the starts of the holders to the document. If a key's earlier starts are in a record, it first copies them into the
-// document. Otherwise they would be lost when moveToRecords overwrites that record with the document's starts.
+// recordStarts adds a start for each holder in begun to the limit's document. If a key's earlier starts are in a record, recordStarts first
+// copies them into the document. Otherwise they would be lost when moveToRecords overwrites that record with the document's starts.
 func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error {
 	l := p.limit
 	var keys []string

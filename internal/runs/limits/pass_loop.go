@@ -139,7 +139,8 @@ func (loop *passLoop) hasAdmissionsInFlight() bool {
 	return len(loop.ticketsInFlight) > 0
 }
 
-// admitInBackground calls Runs.Admit in a new goroutine. If the call fails, the loop ends, and a later pass admits the tickets.
+// admitInBackground calls Runs.Admit in a new goroutine. If that fails with an error that handleRunUpdateError passes on, the passLoop
+// ends. The tickets keep their holders, so a later pass admits them.
 func (loop *passLoop) admitInBackground(ctx context.Context, run string, isRated map[string]bool, mayCommit func() bool) {
 	loop.mu.Lock()
 	defer loop.mu.Unlock()

@@ -17,9 +17,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// This file reads and writes the records of split limits. Records are stored in the limits' collection and use only the index on _id. A
-// database role that was set up before limits could split may lack the privileges for another collection or index.
-// docs/storage-format.md#the-limit describes them.
+// This file reads and writes the records of split limits; see docs/storage-format.md#the-limit. Records are stored in the limits'
+// collection and use only the index on _id. The reason is that a database role which was set up before limits could split may lack the
+// privileges for another collection or index.
 
 // recordKind is the name of the first field of a record's _id.
 type recordKind string
@@ -56,7 +56,7 @@ func (k recordKind) from(limit string, parts ...any) bson.D {
 	return idRange(k.id(limit, parts...), k.end(limit))
 }
 
-// ofKeys selects the records of the keys, of which there must be at least one.
+// ofKeys returns a filter for the limit's records of this kind that belong to one of the keys. keys must not be empty.
 func (k recordKind) ofKeys(limit string, keys []string) bson.D {
 	var ranges bson.A
 	for _, key := range keys {
@@ -139,7 +139,7 @@ func (rs recordStore) aggregate(ctx context.Context, filter bson.D, stages ...bs
 	return rawbson.ReadAll(ctx, cursor)
 }
 
-// list returns up to n matching records in the order of their IDs, after skipping some.
+// list returns up to n records that match filter, in the order of their IDs. It omits the first skip matches.
 func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (records []holder, _ error) {
 	op := rawbson.Op
 	docs, err := rs.aggregate(ctx, filter,
@@ -155,8 +155,8 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.
 //
-// If an operator downgrades to release 4 and rebuilds the limit, its records remain. After the next upgrade, they mark the limit as split
-// again at once.
+// A new or rebuilt document may already have records, for example after an operator has downgraded to release 4 and rebuilt the limit.
+// Without this check, passes would not count those records, and could exceed the quotas.
 func (rs recordStore) updateSplit(ctx context.Context) error {
 	ranges := bson.A{holderRecords.from(rs.limit.ID), startsRecords.from(rs.limit.ID), recheckRecords.from(rs.limit.ID)}
 	rs.limit.IsSplit = true
@@ -190,8 +190,8 @@ func (rs recordStore) readStarts(ctx context.Context, keys []string) (map[string
 	return byKey, nil
 }
 
-// loadStarts returns the compacted starts in a key's record. In a pass, it rewrites starts that are unreadable or from the future, which
-// would otherwise never expire.
+// loadStarts returns the compacted starts in a key's record. Starts that are unreadable or dated in the future count from now instead. A
+// pass stores that correction, or each pass would count them from its own current time, and they would not expire.
 func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Raw) (startCountsByTime, error) {
 	l, op := rs.limit, rawbson.Op
 	stamp, _ := rawbson.WholeNumber(rawbson.LookupNested(record, "starts", "stamp"))
@@ -211,8 +211,8 @@ func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Ra
 	return s, rs.set.writeRecords(ctx, []mongo.WriteModel{rewrite.SetReplacement(startsField(stamp, s))})
 }
 
-// countHolders counts the matching holder records, grouped by an expression. It leaves out the holders that are still in the document,
-// which would otherwise count twice. A holder is in both places if moveToRecords was interrupted.
+// countHolders counts the holder records that match filter, grouped by the aggregation expression groupBy. It leaves out the holders that
+// are also in the limit's document, which would otherwise count twice. A holder is in both places if moveToRecords was interrupted.
 func (rs recordStore) countHolders(ctx context.Context, filter bson.D, groupBy string) (counts map[string]int, _ error) {
 	op, inDocument := rawbson.Op, bson.A{}
 	for _, h := range rs.limit.Holders {

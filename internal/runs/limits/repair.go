@@ -68,7 +68,7 @@ func (s *Set) addMissingHolders(ctx context.Context, l *limitState, held []holde
 	return len(missing), err
 }
 
-// selectUnknownHolders returns those of held that are neither in the document nor in a record. It also corrects l.IsSplit.
+// selectUnknownHolders returns the holders in held that are neither in the limit's document nor in a record. It also corrects l.IsSplit.
 func (s *Set) selectUnknownHolders(ctx context.Context, l *limitState, held []holder) ([]holder, error) {
 	records := recordStore{set: s, limit: l}
 	if err := records.updateSplit(ctx); err != nil {

@@ -125,7 +125,7 @@ func (s *Set) report(ctx context.Context, name string, listsKeys bool, wantedKey
 	return r, r.listKeys(ctx, u, byKey, wantedKeys)
 }
 
-// listKeys fills r.Keys. byKey has the waiting tickets.
+// listKeys fills r.Keys. byKey must already hold the counts of each key's waiting tickets.
 func (r *Report) listKeys(ctx context.Context, u *limitUsage, byKey map[string]Use, wantedKeys []string) error {
 	for key := range r.Overrides {
 		if _, isInUse := byKey[key]; !isInUse && key != "" {

@@ -50,8 +50,8 @@ func Open(runs *mongostore.Store) (*Set, error) {
 }
 
 // storeNudge makes the limit's timer due. released lists the holders whose tickets have been removed. If the limit is split, storeNudge
-// first stores a recheck record for each of them. A pass checks only a few of the holders that are in records, so without a recheck a freed
-// slot could stay unused for hours.
+// first stores a recheck record for each of them, which makes the next pass read that holder's run. A pass otherwise checks only a few of
+// the holders that are in records, so a freed slot could stay unused for hours.
 func (s *Set) storeNudge(ctx context.Context, name string, released []holder) error {
 	store := admin.FlowSupportOf(s.limitStore)
 	if len(released) > 0 {

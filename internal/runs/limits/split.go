@@ -12,19 +12,19 @@ import (
 //
 // The invariant: each ticket with a slot is in the document or has a record. A key's starts are in the document if it lists the key, and
 // otherwise in the key's record. Holders and starts are added only by a commit of the document. So if a pass's commit succeeds, no other
-// pass has added any since it loaded the limit, and it has counted them all.
+// pass has added a holder or a start since this pass loaded the limit. The pass has then counted them all, and cannot exceed a quota.
 
 // splitThresholds are the sizes above which a limit's entries, which are its holders and its keys with starts, move to records. A small
 // limit is cheaper without records. planMove decides which holders are movable.
 type splitThresholds struct {
 	holders, keys int // a limit is split once it has more movable holders than this, or more keys with starts than this
-	entries       int // a split limit moves its entries once it has more than this, so that they share the writes
-	activeHolders int // up to this many holders, only those of suspended runs are movable. The others usually end soon
+	entries       int // a split limit moves its entries once it has more than this, so that one bulk write moves many
+	activeHolders int // while the document has at most this many holders, only those of suspended runs move; others usually end soon
 }
 
 var defaultSplitThresholds = splitThresholds{holders: 100, keys: 1000, entries: 16, activeHolders: 1000}
 
-// SplitAtAnySize makes each pass move all that it can, so that a test reaches the records with a few runs. Call it before the first pass.
+// SplitAtAnySize sets all thresholds for splitting to zero, so that a test needs only a few runs to split a limit. Call it before any pass.
 func (s *Set) SplitAtAnySize() { s.thresholds = splitThresholds{} }
 
 // release4GracePeriod is how long a large limit stays unsplit after a pass of release 4 was seen. Release 4 cannot serve a split limit, so
@@ -37,10 +37,11 @@ const release4GracePeriod = 24 * time.Hour
 // error. Storing a quota that admits nothing would not suffice, because SetQuota or a restart of release 4 would replace that quota.
 const release4Fence = "(this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit)"
 
-// planMove reports whether this pass must call moveToRecords, and with which holders. If the limit is not split yet but should be, planMove
-// only sets IsSplit, and leaves the move to the next pass. The reason is that nudges store recheck records only once the split is
-// committed. A holder that was released just before that commit would otherwise be moved to a record, and keep its slot until a sweep finds
-// it.
+// planMove reports whether this pass must call moveToRecords, and with which holders.
+//
+// If the limit is not split yet but should be, planMove only sets IsSplit, and leaves the move to the next pass. A nudge stores recheck
+// records only once the split is committed. If this pass moved the holders too, one that was released just before that commit would get a
+// holder record but no recheck record. It would then keep its slot until a sweep finds it.
 func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movable []holder, mustMove bool) {
 	l, above := p.limit, p.limits.thresholds
 	for _, h := range l.Holders {
@@ -63,9 +64,9 @@ func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movab
 	return movable, mustMove
 }
 
-// moveToRecords writes records for the holders and for all starts of keys, and then removes these from the document. The pass must have
-// committed the limit first. That makes l.Stamp unique to these starts, so a concurrent pass cannot write different starts with the same
-// stamp.
+// moveToRecords writes records for the movable holders and for the starts of all keys, and then removes both from the document. The pass
+// must have committed the limit first, which makes l.Stamp unique. Otherwise a concurrent pass could write different starts with the same
+// stamp, and a record could keep the wrong ones.
 func (p *admissionPass) moveToRecords(ctx context.Context, movable []holder) error {
 	l := p.limit
 	if err := p.limits.writeRecords(ctx, append(holderRecords.upserts(l.ID, movable), startsUpserts(l)...)); err != nil {

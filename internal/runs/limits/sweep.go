@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
-// This file deletes the records of released holders and of expired starts. Such a record can never count against a quota again, so it is
-// safe to delete without a commit of the limit.
+// This file deletes the records of released holders and of expired starts. Neither can ever be needed to enforce a quota again, so a pass
+// may delete them without a commit of the limit.
 
 // A sweep checks the next few records of a split limit, to find expired starts and released holders whose nudge was lost. It happens at
 // most once per sweepInterval and covers a fixed number of records, so that the cost of a pass does not depend on the size of the limit.
@@ -35,17 +35,18 @@ type sweepPosition struct {
 // reconcileRecords frees the slots of recorded holders whose tickets are gone. It checks the holders that a nudge has reported as released,
 // and the next holders of the sweep.
 //
-// It consumes the reports for the holders in the document too, but ignores them. So it must be called before the runs of those holders are
-// read. Otherwise a holder that is released between the two could be moved to a record, where only the sweep would find it.
+// Call it before reading the runs of the holders that are in the document, because it discards the reported releases of those holders. In
+// the opposite order, the pass could miss a release that happens between the two calls. It could then move that holder to a record, and the
+// slot would stay taken until a sweep finds it.
 func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 	l, released := p.limit, p.limits.takeReleased(p.limit.ID)
-	if l.Stamp == 0 { // the document is new or was rebuilt, and its predecessor may have left records
+	if l.Stamp == 0 { // the document is new or was rebuilt, and an earlier document of this limit may have left records
 		err = p.records.updateSplit(ctx)
 	}
 	if err != nil || !l.IsSplit {
 		return err
 	}
-	if !l.mayLimitConcurrency() { // holders block no ticket then, so leave their records to the sweep
+	if !l.mayLimitConcurrency() { // without Concurrency, a released holder blocks no ticket, so the sweep may delete its record later
 		released = nil
 	}
 	rechecks, err := p.records.list(ctx, recheckRecords.from(l.ID), 0, math.MaxInt32)
@@ -95,8 +96,8 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 	if len(holders) == 0 && len(p.limit.Holders) <= p.limits.thresholds.holders && len(p.limit.KeyStarts) <= p.limits.thresholds.keys {
 		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
 	}
-	// A full sweep of a large limit takes hours. So also check the holders of full keys, because tickets are waiting for their slots. Go's
-	// random order of map iteration selects different keys each time.
+	// Sweeping all records of a large limit takes hours. So also check the holders of keys without a free slot, because tickets are waiting
+	// for those slots. If there are too many such keys, Go's random order of map iteration selects different ones each time.
 	keys := slices.Collect(maps.Keys(p.wereFull))
 	if len(keys) == 0 {
 		return holders, nil
@@ -115,8 +116,8 @@ func (p *admissionPass) deleteExpiredStarts(ctx context.Context) error {
 	if l.Sweep.StartsKey = ""; len(next) > 0 {
 		l.Sweep.StartsKey, before = next[0].Key, startsRecords.id(l.ID, next[0].Key)
 	}
-	// Compute the expiry from PassedAt, not from now. An operator may have lengthened Per since the limit was loaded, and the starts that have
-	// expired since then under the old Per would count again.
+	// Compute the expiry from PassedAt, not from now. An operator may have lengthened Per since this pass loaded the limit. A start that
+	// has expired since then under the old Per still counts under the new one, so deleting it would let its key exceed the rate.
 	isExpired := bson.E{Key: "starts.latest", Value: rawbson.Op("$lt", l.PassedAt.Add(-l.LongestPer.PerKey).UnixMilli())}
 	return p.limits.writeRecords(ctx, []mongo.WriteModel{mongo.NewDeleteManyModel().SetFilter(append(idRange(from, before), isExpired))})
 }

@@ -30,8 +30,8 @@ func NewTicketID(now time.Time) string {
 
 const costSeparator = "x"
 
-// WithCost appends a cost above 1 to a ticket ID. The cost is part of the ID so that it survives when an earlier release, which drops
-// unknown fields, rewrites an index entry or a holder.
+// WithCost returns the ticket ID with the cost appended, or unchanged if the cost is at most 1. A separate field for the cost could be
+// lost, because an earlier release drops unknown fields when it rewrites an index entry or a holder.
 func WithCost(id string, cost int) string {
 	if cost <= 1 {
 		return id

@@ -18,7 +18,7 @@ import (
 // findUnstoredLimits returns a finding for each limit that runs wait for, but that no engine has stored. That happens if only the program
 // that starts the runs declares the limit. Such runs have no due event or timer, so no other check notices them.
 //
-// Without the indexes on tickets, it can miss these limits, and so can doctor and the monitor.
+// If the indexes on tickets are missing, findUnstoredLimits checks only a sample of the waiting runs, and so can miss such a limit.
 func (s *Set) findUnstoredLimits(ctx context.Context, stored map[string]string, now time.Time) (all []Finding, _ error) {
 	runs, err := s.readOneWaiterPerLimit(ctx)
 	if mongox.HasCode(err, mongox.CodeBadValue) { // the index is missing, because no engine with limits has called Setup

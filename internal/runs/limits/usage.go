@@ -92,8 +92,8 @@ func maxJSONBytes(text string) int {
 	return n
 }
 
-// isDocumentFull reports whether the limit's document has no space for more holders. Tickets must then wait until entries have left it, or
-// the document could grow too large to commit.
+// isDocumentFull reports whether the limit's document has no space for more holders. Tickets must then wait until holders or starts have
+// been dropped or moved to records. Otherwise the document could grow too large to commit.
 func (u *limitUsage) isDocumentFull() bool {
 	return u.holdersInDocument >= MaxHolders || len(u.keysWithStarts) >= maxKeysWithStarts || u.estimatedBytes >= maxHolderAndStartBytes
 }

@@ -7,7 +7,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// This file adds the records of a split limit to a limitUsage. A pass reads only the records that its quotas need, for the keys that wait.
+// This file adds the records of a split limit to a limitUsage. A pass reads only the kinds of records that its quotas need. For the quotas
+// of keys, it reads only the records of keys with waiting tickets.
 
 // fullKeys holds the keys of a split limit for which a pass has found waiting tickets but no free slot, with their recent starts. The next
 // pass checks these keys first, and excludes those that are still full from its queries for waiters. Without this cache, every pass would
@@ -62,7 +63,7 @@ func (u *limitUsage) addRecordsOfKeys(ctx context.Context, keys []string) error 
 	return u.addRecordedStarts(ctx, keys)
 }
 
-// takeUnreadKeys returns the keys whose records the caller must add. It never returns a key twice.
+// takeUnreadKeys returns the keys whose records have not been added to u yet, and marks them as read. The caller must add those records.
 func (u *limitUsage) takeUnreadKeys(keys []string) (unread []string) {
 	for _, key := range keys {
 		if u.limit.IsSplit && !u.isKeyRead[key] {

@@ -92,7 +92,8 @@ var waiterProjection = projectionOf("version", "status",
 
 func projectionOf(fields ...string) bson.D { return indexes.Ascending(fields...) }
 
-// query returns the query for the first n runs whose oldest waiter matches f. If isOtherIndex is set, one of their other waiters must.
+// query returns the query for the first n runs whose oldest waiter matches f. If isOtherIndex is set, it instead finds the runs that have
+// another waiter which matches f.
 func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 	if isOtherIndex {
 		return f.otherTicketsQuery(n)
@@ -122,8 +123,8 @@ func anyWaiterQuery(limit string) document.Query {
 	return document.Query{Filter: append(rawbson.Op("$or", either), notPausedOrDeadLettered...), Fields: document.OnlyID, Limit: 1}
 }
 
-// parseMatchingWaiters returns the waiters that match f in a run that f.query has found. ok is false if an entry is malformed, or if none
-// matches although the query found the run.
+// parseMatchingWaiters returns the waiters in doc that match f. doc is a run that f.query has found. ok is false if an entry is malformed,
+// or if no entry matches f although the query found the run.
 func (f waiterFilter) parseMatchingWaiters(doc bson.Raw, isOtherIndex bool) (found []waiter, ok bool) {
 	entries := []bson.RawValue{doc.Lookup("tickets")}
 	if isOtherIndex {
