@@ -25,8 +25,8 @@ type formAction struct {
 // performFunc returns a summary such as "requeued 3", from which the next page builds its notice.
 type performFunc func(m *monitor, r *pageRequest, selected []string) (done string, err error)
 
-// formActions maps the form field "do" to its action. Keep the keys and summaries stable, because a browser
-// may still show a page from an earlier release.
+// formActions maps the form field "do" to its action. Keep the keys and summaries stable. Otherwise a button on a page that an earlier
+// release rendered would fail after a deploy, or its action would show no notice.
 var formActions = map[string]formAction{
 	"requeue":   {(*monitor).requireExecutionStoreReady, (*monitor).requeueEntries, nil},
 	"give up":   {(*monitor).requireExecutionStoreReady, (*monitor).deadLetterEntries, nil},
@@ -63,8 +63,8 @@ var formActions = map[string]formAction{
 var controlActions = map[string]bool{
 	"retry": true, "interrupt": true, "pause": true, "resume": true, "retry deliveries": true, "interrupt deliveries": true,
 	"restart schedule": true, "resume runs": true,
-	// These two also need PermanentActions, because they have a confirmation page. An application that withholds either option therefore does
-	// not let its operators lift a limit.
+	// The next two actions also need PermanentActions, because they have a confirmation page. An operator can therefore change a quota only
+	// if the application sets both options.
 	"override quota": true, "remove override": true,
 }
 
@@ -112,16 +112,16 @@ func invalidFormError(reason string) *pageError {
 // confirmationPage asks whether to perform a permanent action. Its form repeats the request, with "confirmed" set.
 type confirmationPage struct {
 	Question, Consequence string
-	Detail                string // an error that the action remedies
+	Detail                string // the text of the error that the action would fix, such as the damage to repair
 	DeadLetters           deadLetterTable
 	Deliveries            deliveryTable
 	AsksForReason         bool
 	Button                string // empty if there is nothing to confirm
 	Selected              []string
-	Fields                []namedValue // further fields of the request
+	Fields                []namedValue // further form fields that the confirmed request must repeat
 	Warning               string       // replaces "This cannot be undone."
 	Repair                *runRepairView
-	Problem               *pageError // why the Repair is refused, or has failed
+	Problem               *pageError // the reason why the rewind or resolve in Repair is refused or has failed
 
 	Action, BackURL string
 }
@@ -160,7 +160,7 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 			redirect(w, "?"+req.query.Encode())
 			return nil
 		}
-		if failure = toPageError(err); !repairActions[name] { // a failed repair gets its form again, with the operator's input
+		if failure = toPageError(err); !repairActions[name] { // after a failed repair, show its form again with the operator's input
 			return failure
 		}
 	}

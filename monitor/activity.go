@@ -11,7 +11,7 @@ const (
 	maxPausedRows     = 500 // the maximum that the store's query returns
 )
 
-// inProgressPage lists the work that handlers hold, oldest first.
+// inProgressPage lists the executions and deliveries that are currently leased, oldest first.
 type inProgressPage struct {
 	Executions     []leasedRow
 	MoreExecutions bool
@@ -22,7 +22,7 @@ type inProgressPage struct {
 
 type leasedRow struct {
 	ID, Definition string
-	Entry          *entryView // nil if the handler's entry is gone
+	Entry          *entryView // nil if the entry was removed while its handler runs
 	Attempt        int
 	Since          timeView // unset if a relay of an earlier release holds the lease
 	IsPaused       bool

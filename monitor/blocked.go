@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// blockedDescendants are the children, grandchildren and so on that may keep an execution waiting.
+// blockedDescendants lists the descendants that may keep an execution waiting, because they are paused, retrying, stuck or dead-lettered.
 type blockedDescendants struct {
 	Rows       []blockedRow
 	Incomplete bool // there are more, or the search did not reach every descendant
@@ -16,7 +16,7 @@ type blockedDescendants struct {
 type blockedRow struct {
 	runLink
 	Parent  runLink // zero for a child of the page's execution
-	Problem string  // completes a sentence whose subject is the descendant
+	Problem string  // follows the descendant's ID in a sentence, such as "is paused"
 	Error   string
 }
 

@@ -44,12 +44,13 @@ const bulkFormSuffix = " previewed runs"
 // FormName returns the value of the form field "do".
 func (a *bulkAction) FormName() string { return a.Verb + bulkFormSuffix }
 
-// statusesFor returns the statuses of the runs that match f and that the action may change. There may be none.
+// statusesFor returns the statuses that the preview searches for, given the filter f. The result is empty if the action cannot change any
+// run that matches f.
 func (a *bulkAction) statusesFor(f executionFilter) []string {
 	switch {
 	case len(f.Statuses) == 0:
 		return a.statuses
-	case !a.Cancels: // a run with any status can be dead-lettered
+	case !a.Cancels: // keep all of f's statuses, because a run with any status can have dead letters to resume
 		return f.Statuses
 	}
 	return slices.DeleteFunc(slices.Clone(a.statuses), func(s string) bool { return !f.HasStatus(s) })
@@ -59,7 +60,8 @@ func (a *bulkAction) previewURL(f executionFilter, after string) string {
 	return f.listingURL("preview", a.Verb, "after", after)
 }
 
-// offeredURL returns the URL of the preview, or "" if the filter's statuses make the action pointless.
+// offeredURL returns the URL of the action's preview. It returns "" if f selects only statuses for which the list offers no such action,
+// such as DONE.
 func (a *bulkAction) offeredURL(f executionFilter) string {
 	if len(f.Statuses) > 0 && !slices.ContainsFunc(a.statuses, f.HasStatus) {
 		return ""
@@ -79,7 +81,7 @@ func (a *bulkAction) phraseFor(f executionFilter) string {
 // bulkTarget identifies a previewed run, and distinguishes it from a later run with the same ID.
 type bulkTarget struct {
 	id, generation string
-	startedAt      int64 // in Unix milliseconds; 0 if unknown, or if a new run with this ID could still get the same start time
+	startedAt      int64 // in Unix milliseconds; 0 if unknown, or so recent that a new run with this ID could have the same time
 	depth          int   // the number of its ancestors in the same preview
 }
 
@@ -95,8 +97,9 @@ func newBulkTarget(run runquery.Target, depth int, now time.Time) bulkTarget {
 // number, which may be slightly below the exact millisecond.
 func unixMilli(t time.Time) int64 { return t.Round(time.Millisecond).UnixMilli() }
 
-// is reports whether a stored run is the one that the preview showed, and not a later run that has reused its ID. An equal start time also
-// counts, because ContinueAsNew gives the same run a new generation.
+// is reports whether a stored run is the one that the preview showed, and not a later run that has reused its ID. It accepts an equal
+// generation or an equal start time. Comparing only the generation would reject a run that has called ContinueAsNew since the preview,
+// because that call changes the generation.
 func (t bulkTarget) is(generation string, startedAt time.Time) bool {
 	return generation == t.generation || t.startedAt != 0 && unixMilli(startedAt) == t.startedAt
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-// runOutcome is the result of an action on one of many runs. Do not reorder the constants: a URL lists the count of each outcome by its
-// position (see summary), and may come from another release.
+// runOutcome is the result of an action on one of many runs. Add new constants just before runOutcomeCount, and never reorder them. A URL
+// lists the count of each outcome by its position (see summary), so a URL from another release would otherwise report wrong outcomes.
 type runOutcome int
 
 const (
@@ -60,7 +60,6 @@ type runResult struct {
 	Err     error
 }
 
-// runOutcomeCounts counts runs by their outcome.
 type runOutcomeCounts [runOutcomeCount]int
 
 func countOutcomes(results []runResult) (c runOutcomeCounts) {
@@ -87,12 +86,12 @@ func (c runOutcomeCounts) Sentences() (all []string) {
 
 const outcomesSummaryPrefix = "runs "
 
-// summary returns the value of the query parameter "done".
+// summary encodes the counts for the query parameter "done", such as "runs 0 3 0 ...". outcomesNotice decodes them.
 func (c runOutcomeCounts) summary() string {
 	return outcomesSummaryPrefix + strings.Trim(fmt.Sprint(c), "[]")
 }
 
-// outcomesNotice returns an empty notice unless done is a result of summary.
+// outcomesNotice returns the notice for done, a result of summary. The notice is empty if done is malformed.
 func outcomesNotice(done string) notice {
 	var c runOutcomeCounts
 	fields := strings.Fields(strings.TrimPrefix(done, outcomesSummaryPrefix))
@@ -122,7 +121,7 @@ func (b *runBatch) apply(results []runResult, act func(i int) (runOutcome, error
 		if b.errorCount.Load() >= maxRunBatchErrors {
 			return nil
 		}
-		results[i].Outcome = runActionFailed // stays if act panics
+		results[i].Outcome = runActionFailed // remains the outcome if act panics
 		results[i].Outcome, err = act(i)
 		if results[i].Outcome == runActionFailed && !errors.Is(err, mongostore.ErrDamaged) {
 			b.errorCount.Add(1)

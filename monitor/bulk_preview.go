@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxBulkRuns is the maximum number of runs in one bulk action. It keeps a form with IDs of 1,024 bytes below maxFormBytes, and below
-	// net/url's limit of 10,000 values.
+	// maxBulkRuns is the maximum number of runs in one bulk action. Even if every ID has 1,024 bytes, the form then stays below
+	// maxFormBytes, and below net/url's limit of 10,000 values.
 	maxBulkRuns = 2000
 	// maxBulkListings is the maximum number of listings that one preview reads. Each listing examines about maxExaminedRuns runs.
 	maxBulkListings = 5
@@ -26,10 +26,10 @@ type bulkPreviewPage struct {
 	Hints                 []filterHint
 	Targets               []string // encoded bulkTargets
 	Workflows             []admin.NameCount
-	OtherWorkflows        int // the runs that Workflows leaves out
+	OtherWorkflows        int // the number of targets whose workflows are not in Workflows
 	Examples              []runListRow
-	Children              int // among Targets
-	AlreadyAsked, Damaged int // matching runs that are not among Targets
+	Children              int // the number of targets that have a parent in this queue
+	AlreadyAsked, Damaged int // the numbers of matching runs that are left out of Targets
 	IsLaterRound          bool
 	Phrase                string // the text that the operator must type to confirm, if any
 	Next                  string // the cursor after the last run that was examined
@@ -48,7 +48,7 @@ func (m *monitor) requireBulkActions() error {
 }
 
 func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
-	r.refresh = autoRefresh{} // a reload would change the runs while the operator reads about them
+	r.refresh = autoRefresh{} // a reload could change the set of runs while the operator reviews it
 	if err := m.requireBulkActions(); err != nil {
 		return loadedPage{}, err
 	}
@@ -106,7 +106,7 @@ func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter run
 		}
 		for _, id := range ids {
 			switch t, exists := found[id]; {
-			case !exists || !filter.Matches(t.Row): // it has changed since the listing
+			case !exists || !filter.Matches(t.Row): // the run has changed or was deleted since the listing
 			case t.Err != nil || t.Generation == "":
 				p.Damaged++
 			case p.Action.Cancels && t.IsAskedToCancel:

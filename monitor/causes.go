@@ -9,18 +9,19 @@ import (
 	"github.com/execstore/mongostore/internal/base/causes"
 )
 
-// causeListing is a listing of failures that can be summarized and filtered by cause. Causes have no index, so a
-// page examines a window of at most maxDisplayedCount items, which begins at the page's cursor.
+// causeListing is a listing of failures that can be summarized and filtered by cause, which is usually the error text. Causes have no
+// index, so a page reads up to maxDisplayedCount items from its cursor, and groups and filters them in memory. Those items are the page's
+// window.
 type causeListing[T any] struct {
 	read    func(cursor string, limit int) (items []T, next string, err error)
 	causeOf func(T) string
-	// differenceOf returns how the deployed code differs from a blocked run. It is nil if the items are not runs.
+	// differenceOf returns the mismatch with the deployed code that blocks a run, if any. It is nil if the items are not runs.
 	differenceOf func(T) causes.Difference
 	// isListed applies the listing's other filters. If it is nil, all items are listed.
 	isListed func(T) bool
 	// rowsThatFit returns how many leading rows the page can show. If it is nil, the page can show all.
 	rowsThatFit func(rows []T) int
-	params      []string // the page and its other filters, as alternating names and values
+	params      []string // the query parameters of the page and its other filters, as alternating names and values
 
 	groups map[string]string // caches groupOf
 }
@@ -40,7 +41,7 @@ type causeSummary struct {
 
 type causeGroup struct {
 	Text, URL string
-	Remedy    string // set only for a causes.Difference; it is the remedy for the first such run
+	Remedy    string // how to unblock the group's first run; empty unless the group is a causes.Difference
 	Count     int
 	Current   bool
 }
@@ -48,7 +49,7 @@ type causeGroup struct {
 // causeFilter selects failures by cause. The zero value selects all.
 type causeFilter struct {
 	text    string
-	isGroup bool // if true, text is a result of groupOf, as in the summary's links; if false, any part of an error
+	isGroup bool // if true, an item's groupOf must equal text; if false, text may be any part of its cause
 }
 
 // load returns one page of the items that match the query parameter "group" or "cause".
@@ -124,7 +125,7 @@ func (l causeListing[T]) url(f causeFilter, after string) string {
 	return pageURL("", slices.Concat(l.params, []string{param, escapeFilterValue(f.text), "after", after})...)
 }
 
-// maxCausePatternBytes keeps the link of a long cause within the URL limits of proxies.
+// maxCausePatternBytes limits the text of a group. That text is part of the group's link, and a proxy may reject a very long URL.
 const maxCausePatternBytes = 1000
 
 func (l causeListing[T]) groupOf(item T) string {
@@ -173,8 +174,8 @@ func (l causeListing[T]) countGroups(items []T, filter causeFilter, after string
 	return groups
 }
 
-// shownLinesOf returns the lines of a cause that the summary has space to show. That drops most of a stack trace. Otherwise two errors that
-// differ only in the hidden lines would form two groups that look identical, and grouping long texts would be slow.
+// shownLinesOf returns the leading lines of a cause, as far as the summary can show them. That drops most of a stack trace. Grouping by the
+// whole text would be slow, and two errors that differ only in the hidden lines would form two groups that look identical.
 func shownLinesOf(cause string) string {
 	shown := min(len(cause), maxLineRunes)
 	rest, _, _ := strings.Cut(cause[shown:], "\n")

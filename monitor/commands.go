@@ -8,8 +8,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
-// A suggested command has every flag that selects its store, even an empty one. Otherwise a default or the operator's
-// environment could select another store that has the same IDs.
+// The pages suggest mongostore commands for operators to copy. Each command has every flag that selects its store, even if the value is
+// empty. Otherwise a default or the operator's environment could point the command at another store that has the same IDs.
 
 // commandLine returns a command for the execution store or queue of m.
 func (m *monitor) commandLine(subcommand string, args ...string) string {
@@ -42,5 +42,5 @@ func storeFlags(store admin.Queries, prefixFlag string) string {
 	return formatFlag("db", store.Database().Name()) + formatFlag(prefixFlag, store.Prefix())
 }
 
-// formatFlag uses "=", because a value may look like a flag.
+// formatFlag returns " -name=value". It joins the two with "=", because the value may itself look like a flag.
 func formatFlag(name, value string) string { return " -" + name + "=" + shellword.Quote(value) }

@@ -25,7 +25,7 @@ type bulkButton struct {
 	Permanent     bool
 }
 
-// bulkButtons returns those of the buttons that the options allow.
+// bulkButtons returns only the buttons whose actions the options allow.
 func (m *monitor) bulkButtons(buttons ...bulkButton) (allowed []bulkButton) {
 	for _, b := range buttons {
 		if m.opts.Actions && m.checkAllowed(b.Action, b.Permanent) == nil {

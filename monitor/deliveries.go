@@ -110,7 +110,9 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 				return true, nil
 			}
 			found, err := m.outboxStore.HasMatch(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type})
-			if errors.Is(err, mongostore.ErrInvalid) { // try the next variant; if none matches, the listing reports the invalid value
+			if errors.Is(err, mongostore.ErrInvalid) {
+				// The store rejects this variant of the typed text, but may accept another, so count it as no match. If no variant matches,
+				// the listing uses the first, and reports it if it is invalid.
 				return false, nil
 			}
 			return found, err

@@ -45,7 +45,7 @@ func (m *monitor) deadLetterDeliveries(r *pageRequest, selected []string) (strin
 			return "", err
 		}
 		if d == nil {
-			d = &outbox.Delivery{ID: id} // Bury reports that it is not pending
+			d = &outbox.Delivery{ID: id} // the delivery does not exist, so let Bury return its error for one that is not pending
 		}
 		if err := m.outboxStore.Bury(r.ctx, d, admin.ManualCause(givenUp, d.LastError)); err != nil {
 			return "", err

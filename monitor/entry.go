@@ -17,7 +17,7 @@ type entryView struct {
 	Path      string // for a timer, its name within the execution; for a spawn, the workflow node at which the child starts
 	FireAt    timeView
 	Preview   string // the start of the payload
-	EntryID   string // as the command accepts it
+	EntryID   string // in the form that the mongostore command accepts
 	Key       string // identifies the entry in an HTML form
 
 	CancelsChildren bool // the entry is the event that cancels the children of a terminated run

@@ -31,7 +31,7 @@ func toPageError(err error) *pageError {
 		p = classifyStoreErrorAsPageError(err)
 		p.Detail = err.Error()
 	}
-	if errors.Is(err, mongostore.ErrUnknownOutcome) { // the page and status of its cause would imply that nothing was changed
+	if errors.Is(err, mongostore.ErrUnknownOutcome) { // the usual page for the underlying error could imply that nothing was changed
 		return &pageError{max(p.Code, http.StatusServiceUnavailable), "Unknown outcome", "The change may or may not have been applied.", p.Detail}
 	}
 	return p

@@ -28,7 +28,8 @@ type executionPage struct {
 	State        payloadView
 }
 
-// NeedsWaitReason is false if a pause, a blocked descendant or damage already explains why the execution waits.
+// NeedsWaitReason reports whether the page shows its WaitReason section. The section is left out if it would add nothing to the page's
+// notice about a pause, a blocked descendant or damage.
 func (p *executionPage) NeedsWaitReason() bool {
 	switch w := p.WaitReason; {
 	case w.Stuck != nil || w.LeasedUntil.IsSet():

@@ -77,7 +77,7 @@ func withAttempt(e mongostore.Entry, attempt int) mongostore.Entry {
 	return e
 }
 
-// givenUp begins the cause of an entry or a delivery that an operator dead-letters.
+// givenUp is the start of the cause that is stored when an operator dead-letters an entry or a delivery.
 const givenUp = "given up by an operator"
 
 func (m *monitor) describeDiscardEntries(r *pageRequest, selected []string) (*confirmationPage, error) {
@@ -117,8 +117,8 @@ func (m *monitor) discardEntries(r *pageRequest, selected []string) (string, err
 	return fmt.Sprintf("discarded %d", n), err
 }
 
-// readLettersToDiscard returns those of the selected entries that are dead letters. It fails if a workflow run would wait forever without
-// one of them.
+// readLettersToDiscard returns the selected entries that are still dead letters. It returns an error if discarding one of them would make a
+// workflow run wait forever.
 func (m *monitor) readLettersToDiscard(r *pageRequest, selected []string) (letters []mongostore.DeadLetter, err error) {
 	entries, err := decodeEntryFormKeys(selected)
 	if err != nil {

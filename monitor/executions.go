@@ -129,7 +129,7 @@ func (f executionFilter) copyWith(param, value string) executionFilter {
 
 // WithLabel returns the URL of the listing with one more label filter.
 func (f executionFilter) WithLabel(name, value string) string {
-	f.Labels = maps.Collect(maps.All(f.Labels)) // unlike maps.Clone, never nil
+	f.Labels = maps.Collect(maps.All(f.Labels)) // copy the map; maps.Clone would return nil for a nil map
 	f.Labels[name] = value
 	return f.listingURL()
 }

@@ -37,7 +37,8 @@ func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []f
 		}
 		in.filter.Period, in.typedDefinition = period, cmp.Or(in.typedDefinition, r.query.Get("workflow"))
 	}
-	in.filter.Definition = unescapeFilterValue(in.typedDefinition) // set early, because the links in hints about statuses need it
+	// Set Definition before interpretDefinition runs. Otherwise the links in the hints about statuses would lose this filter.
+	in.filter.Definition = unescapeFilterValue(in.typedDefinition)
 	for _, interpret := range []func() error{in.interpretIDs, in.interpretLabels, in.interpretStatuses, in.interpretDefinition} {
 		if err := interpret(); err != nil {
 			return in.filter, nil, err
@@ -46,7 +47,7 @@ func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []f
 	return in.filter, in.hints, nil
 }
 
-// maxFilterValues limits the statuses and labels of a filter, because each costs queries.
+// maxFilterValues limits the number of statuses and labels in a filter, because the monitor runs queries to check each one.
 const maxFilterValues = 100
 
 func countFilterValues(query url.Values) int {
@@ -59,15 +60,17 @@ func countFilterValues(query url.Values) int {
 
 func (in *filterInterpreter) matches(f executionFilter) (bool, error) {
 	found, err := in.m.executionStore.HasMatch(in.r.ctx, f.listOptions(1, ""))
-	if errors.Is(err, mongostore.ErrInvalid) { // try the next variant; if none matches, the listing reports the invalid value
+	if errors.Is(err, mongostore.ErrInvalid) {
+		// The store rejects this variant of the typed text, but may accept another, so count it as no match. If no variant matches, the
+		// listing uses the first, and reports it if it is invalid.
 		return false, nil
 	}
 	return found, err
 }
 
-// interpretText returns the first variant of typed (see readingsOf) that matches an execution when used as the filter parameter param, and
-// whether there is one. Two kinds of values count as a match without a query: the empty string, which does not filter, and in a queue the
-// statuses that a run can have.
+// interpretText returns the first variant of typed (see readingsOf) that matches an execution when used as the filter parameter param. If
+// none matches, it returns the first variant and false. An empty value matches without a query, because it does not filter. In a queue, so
+// does any valid status of a run.
 func (in *filterInterpreter) interpretText(param, typed string) (string, bool, error) {
 	return firstMatching(readingsOf(typed), func(value string) (bool, error) {
 		if value == "" || param == "status" && in.m.runs != nil && slices.Contains(runquery.Statuses, value) {
@@ -158,7 +161,8 @@ func (in *filterInterpreter) interpretStatuses() error {
 	return err
 }
 
-// maxListItems limits the items of a typed list, because each costs queries. Any further text stays unsplit in the last item.
+// maxListItems limits the number of items into which splitList splits a text, because the monitor runs queries to check each item. Any
+// further text stays in the last item.
 const maxListItems = 20
 
 // splitList splits a list at its commas, or at its spaces if it has no comma.
@@ -200,7 +204,8 @@ func (in *filterInterpreter) interpretLabels() error {
 	return nil
 }
 
-// readingsOfLabels is like readingsOf for "name=value", or for a list of such labels.
+// readingsOfLabels returns the sets of labels that typed may stand for, as readingsOf does for a single value. typed is "name=value", or a
+// list of such labels.
 func readingsOfLabels(typed string) (readings []map[string]string) {
 	add := func(clean func(string) string, labels ...string) {
 		reading := map[string]string{}
@@ -235,7 +240,8 @@ func repeatsLabelName(typed string) bool {
 	return false
 }
 
-// findPageOfPastedID returns the URL of the page for an entry ID or a delivery ID in the search box, or "".
+// findPageOfPastedID handles an entry ID or a delivery ID that was typed into the search box for execution IDs. It returns the URL of the
+// entry's execution or of the delivery, or "" if there is none.
 func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, error) {
 	if typed == "" {
 		return "", nil
@@ -243,7 +249,7 @@ func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, erro
 	hasOutbox := m.requireOutboxStoreReady(r.ctx) == nil
 	for _, text := range readingsOf(typed) {
 		if hasOutbox && strings.Contains(text, ":") { // try the outbox first, because a delivery ID can look like an entry ID
-			// An error of the outbox is ignored, because the search is mainly for executions.
+			// Ignore an error of the outbox, so that it cannot break a search for executions.
 			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
 				return pageURL("delivery", "id", text), nil
 			}

@@ -10,24 +10,24 @@ type urgency int
 
 const (
 	urgencyUnreadable urgency = iota // first, because an unreadable store may hide any other problem
-	urgencyOverdue                   // possibly no worker is running at all
+	urgencyOverdue                   // second, because overdue work can mean that no worker is running
 	urgencyBlocked
 	urgencyFailing
 	urgencyDead
 	urgencySchedule
 	urgencyLimit
 
-	urgencyUnchecked // a note: something was not checked, so the page may lack problems
+	urgencyUnchecked // a note: a check was skipped or cut short, so the page may miss problems
 	urgencyRetrying  // a note: runs are retrying, but do not count as failing yet
 	urgencyNote
 )
 
-// finding is something that needs an operator's attention, or a note.
+// finding is one line at the top of an overview: either a problem that needs an operator's attention, or a note.
 type finding struct {
 	urgency   urgency
 	Text, URL string
 	Detail    string // one line, escaped
-	Part      string // set only on the site's overview
+	Part      string // the name of the store or queue; set only on the site's overview
 }
 
 type findingList []finding
@@ -64,7 +64,7 @@ func (l findingList) between(first, last urgency) findingList {
 // Problems returns the findings that are not notes.
 func (l findingList) Problems() findingList { return l.between(urgencyUnreadable, urgencyLimit) }
 
-// Notes returns the findings that need no action.
+// Notes returns the findings that do not count as problems.
 func (l findingList) Notes() findingList { return l.between(urgencyUnchecked, urgencyNote) }
 
 // IsIncomplete reports whether something was left unchecked.

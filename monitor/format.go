@@ -68,7 +68,7 @@ func escapeAndTruncate(s string, maxRunes int) string {
 	return b.String()
 }
 
-// escapeErrorText is like escapeAndTruncateLine, but keeps all of the text, its line breaks and its tabs.
+// escapeErrorText is like escapeAndTruncateLine, but does not truncate. It keeps line breaks, and replaces each tab with four spaces.
 func escapeErrorText(s string) string {
 	lines := strings.Split(strings.ReplaceAll(s, "\r\n", "\n"), "\n")
 	for i, line := range lines {
@@ -77,7 +77,7 @@ func escapeErrorText(s string) string {
 	return strings.Join(lines, "\n")
 }
 
-// firstLine returns the start of an error text for a table, in which the rest is folded away.
+// firstLine returns the first line of an error text, escaped and truncated to fit a table cell. An ellipsis marks any omitted text.
 func firstLine(s string) string {
 	const maxRunes = 140
 	line, rest, _ := strings.Cut(strings.TrimSpace(s), "\n")
@@ -129,7 +129,7 @@ func formatCount(n any) string {
 	return groupDigits(int(count))
 }
 
-// groupDigits formats a number that is not negative with commas, and without a cap.
+// groupDigits formats a non-negative number with thousands separators. Unlike formatCount, it shows large numbers in full.
 func groupDigits(n int) string {
 	if n < 1000 {
 		return strconv.Itoa(n)
@@ -175,7 +175,8 @@ func (m timeView) Relative() string {
 	}
 }
 
-// formatDuration formats d in its two largest units, such as "1 day 23 h". One unit alone could understate d by half.
+// formatDuration formats d in its two largest units, such as "1 day 23 h". With one unit, that example would read "1 day", about half of
+// the true value.
 func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	units := []struct {
@@ -195,7 +196,8 @@ func formatDuration(d time.Duration) string {
 	return fmt.Sprintf("%d s", d/time.Second)
 }
 
-// formatRunTime is like formatDuration, but also formats the fractions of a second that most runs take.
+// formatRunTime is like formatDuration, but is more precise below a minute, such as "5 ms" or "1.2 s". formatDuration would show a fast run
+// as "0 s".
 func formatRunTime(d time.Duration) string {
 	if d < time.Minute {
 		return formatElapsed(d)
@@ -203,7 +205,7 @@ func formatRunTime(d time.Duration) string {
 	return formatDuration(d)
 }
 
-// formatRunDuration returns the time from a run's start to its end, or to now if that is zero. It is empty if the start is unknown.
+// formatRunDuration formats the time from start to end, or to now if end is zero. It returns "" if start is zero.
 func formatRunDuration(start, end, now time.Time) string {
 	if start.IsZero() {
 		return ""

@@ -65,8 +65,8 @@ func formatPeriod(d time.Duration) string {
 	return text
 }
 
-// parseQuota reads the fields of a quotaForm. An empty field is unlimited. It rejects 0, which means unlimited in a
-// flow.Quota, but which an operator may well type to stop all work.
+// parseQuota reads the fields of a quotaForm. An empty field means unlimited. It rejects 0, because 0 means unlimited in a flow.Quota: an
+// operator who typed 0 to stop all work would remove the limit instead.
 func parseQuota(r *pageRequest) (q limits.Quota, err error) {
 	invalid := func(field, reason string) error {
 		return invalidFormError(fmt.Sprintf("The field “%s” %s.", field, reason))

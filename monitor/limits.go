@@ -12,8 +12,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// checkForLimits reports whether the queue has ever had a limit. Until then, the monitor reads none of the limits'
-// collections, for which the database user may have no privilege.
+// checkForLimits reports whether the queue has ever had a limit. Callers read the limits' collections only if it has. Otherwise the pages
+// of a queue without limits would fail for a database user who has no privilege on those collections.
 func (m *monitor) checkForLimits(ctx context.Context) (bool, error) {
 	if m.runs == nil || m.runs.limits == nil {
 		return false, nil
@@ -32,15 +32,15 @@ func (m *monitor) checkForLimits(ctx context.Context) (bool, error) {
 type limitView struct {
 	*limits.Report
 	Total  useRow
-	PerKey string // the declared quota
+	PerKey string // the quota that the application declares for each key
 }
 
-// useRow is the state of the total quota, or of one key's.
+// useRow shows a quota and how much of it is in use. The quota is either the limit's total quota or that of one key.
 type useRow struct {
 	Key                      string
 	Quota                    string // the quota in effect
 	IsOverridden             bool
-	Holders, Starts, Waiting string // Starts is empty without a rate
+	Holders, Starts, Waiting string // Starts is empty if the quota has no rate
 	Oldest                   timeView
 }
 
@@ -55,7 +55,7 @@ type limitPage struct {
 	Holding       []holderRow
 	MoreHolding   int
 	TotalForm     quotaForm
-	KeyForm       *quotaForm // for the query parameter "key"
+	KeyForm       *quotaForm // overrides the quota of the key in the query parameter "key"; nil if there is none
 	Hints         []filterHint
 }
 

@@ -71,8 +71,8 @@ type monitor struct {
 	runs           *runQueue         // nil unless the execution store holds runs
 
 	executionIndexesExist, outboxIndexesExist atomic.Bool  // true once the store's indexes are known to exist
-	limitsExist, schedulesExist               atomic.Bool  // true once the queue is known to have any
-	schedulesCheckedInMinute                  atomic.Int64 // the minute of the last check for schedules, counted from the Unix epoch
+	limitsExist, schedulesExist               atomic.Bool  // true once the queue is known to have limits, or schedules
+	schedulesCheckedInMinute                  atomic.Int64 // the time of the last check for schedules, in Unix minutes
 }
 
 // pageRequest holds the parts of an HTTP request that pages need. now is the time at which the request
@@ -86,7 +86,7 @@ type pageRequest struct {
 	isSiteWide  bool // the page covers all parts
 	showsRuns   bool // the executions are runs of package flow
 	refresh     autoRefresh
-	definitions map[string]string // by execution ID; only those that the page has read
+	definitions map[string]string // caches the definition ID of each execution that the page has read; see previewPayload
 }
 
 func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
@@ -97,7 +97,7 @@ type loadedPage struct {
 	httpStatus   int    // 0 means 200
 	templateName string // "" means the name of the page
 	templateData any    // passed to the template
-	redirectURL  string // if set, the browser is sent there instead
+	redirectURL  string // if set, the response is a redirect to this URL instead of a page
 }
 
 // pageRoute describes how to serve a page. checkStoreReady verifies that the page's store is configured and

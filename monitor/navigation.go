@@ -33,15 +33,15 @@ func (m *monitor) navTabs(current string) (tabs []navTab) {
 	return tabs
 }
 
-// checkForOptionalTabs finds out whether the queue has limits or schedules, and so needs their tabs. It ignores errors, which at worst hide
-// a tab. The overview reports such errors.
+// checkForOptionalTabs checks whether the queue has limits or schedules, because navTabs shows those tabs only if it does. It ignores
+// errors, which at worst hide a tab. The overview runs the same checks and reports their errors.
 func (m *monitor) checkForOptionalTabs(ctx context.Context) {
 	_, _ = m.checkForLimits(ctx)
 	if m.runs == nil || !m.executionIndexesExist.Load() || m.schedulesExist.Load() {
 		return
 	}
-	// Check at most once a minute. Most queues have no schedule, and would otherwise pay for these queries on every page. Only the overview
-	// checks every time.
+	// Check at most once a minute. Otherwise a queue without schedules, which is the usual case, would run these queries for every page.
+	// The overview has a check of its own, which runs on every load.
 	if minute := m.now().Unix() / 60; m.schedulesCheckedInMinute.Swap(minute) != minute {
 		schedules, _ := m.runs.queries.Schedules(ctx)
 		m.noteSchedules(ctx, len(schedules))
@@ -62,7 +62,7 @@ func (m *monitor) noteSchedules(ctx context.Context, fixed int) {
 type partSwitcher struct {
 	Fixed, Queues []partLink
 	CurrentQueue  string
-	IsFolded      bool // there are too many queues for one line
+	IsFolded      bool // the queues do not fit on one line, so the menu is collapsed
 }
 
 type partLink struct {
@@ -122,7 +122,7 @@ func (m *monitor) partName() string {
 	return "Queue " + name
 }
 
-// databaseNames names the data that the parts show, so that operators can tell their monitors apart.
+// databaseNames returns the names of the parts' databases. The pages show them, so that operators can tell several monitors apart.
 func databaseNames(parts ...*monitor) string {
 	var names []string
 	add := func(name string) {

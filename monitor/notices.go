@@ -11,7 +11,7 @@ type notice struct {
 	Changed bool
 }
 
-// runNotices maps the summaries that have no count to their notices.
+// runNotices maps the summaries of actions in a queue (see performFunc) to notices that have a fixed text.
 var runNotices = map[string]notice{
 	"signalled":      {"The signal was sent.", true},
 	"cancelled":      {"The run was asked to cancel. It may still run steps to undo its effects.", true},
@@ -43,7 +43,8 @@ var runNotices = map[string]notice{
 	"no override":      {"Nothing was changed. The quota has no override.", false},
 }
 
-// lostSlotsSummary reports a repair after which the run's limits need a repair too.
+// lostSlotsSummary is the summary of a repair after which limits may no longer count the run's slots. Its notice asks the operator to
+// repair those limits too.
 const lostSlotsSummary = "repaired but slots lost"
 
 type countedNotice struct{ one, many, outcome, whyNone string }
@@ -60,7 +61,7 @@ var countedNotices = map[string]countedNotice{
 	"repaired":    {"field was", "fields were", "repaired.", "No field needs a repair."},
 }
 
-// countedRunNotices replaces countedNotices in a queue.
+// countedRunNotices overrides entries of countedNotices on the pages of a queue, which speak of runs instead of executions and entries.
 var countedRunNotices = map[string]countedNotice{
 	"requeued":    {"dead letter was", "dead letters were", "requeued.", "The selected dead letters are gone or malformed."},
 	"gave up":     {"run was", "runs were", "dead-lettered and can be resumed.", "The run's work is no longer pending."},

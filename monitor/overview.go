@@ -31,7 +31,7 @@ type overviewPage struct {
 	Handlers    *handlerTable // nil if the outbox is not configured or cannot be read
 	OutboxError *pageError    // set if the outbox cannot be read
 
-	// Only a queue has these.
+	// The following fields are set only for a queue.
 	Failures        runquery.FailureCounts
 	FailuresUnknown bool
 	Failing         failingRunTable
@@ -39,7 +39,7 @@ type overviewPage struct {
 	Workflows       *workflowTable
 
 	stuck      []mongostore.Stuck
-	stuckCount int // includes deliveries
+	stuckCount int // the stuck executions plus the failing outbox deliveries
 	failing    []runquery.Row
 	finished   *runquery.Finished
 }
@@ -62,7 +62,7 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 		page.templateName = "overview_runs"
 		m.readRunTables(r, data)
 	}
-	if !m.site.hasOverview() { // otherwise the overview of the whole site has these notes
+	if !m.site.hasOverview() { // if the site has an overview of all parts, that page shows these notes instead
 		unreadableName := "the execution store"
 		if m.executionStore != nil {
 			unreadableName = "the outbox"
@@ -143,8 +143,8 @@ func (m *monitor) readRunTables(r *pageRequest, data *overviewPage) {
 	}
 }
 
-// readExecutionActivity reads the leased, paused and finished executions. It also raises data.Stats.Leased and Paused if they are too low,
-// because data.Stats covers only the executions that are due first.
+// readExecutionActivity reads the leased, paused and finished executions. It also corrects data.Stats.Leased and Paused with separate
+// counts. data.Stats covers only the first maxDisplayedCount pending executions, so in a large backlog it could miss leased or paused ones.
 func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) error {
 	leasedCount, pausedCount, err := m.executionStore.CountActive(r.ctx)
 	if err != nil {
@@ -210,7 +210,7 @@ func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err err
 // findOverdueDeliveries adds a finding if a handler has overdue deliveries. It also checks handlers that do not fit into the overview's
 // table, up to maxCheckedHandlers in all. If there are more, it adds a note that says so.
 func (m *monitor) findOverdueDeliveries(r *pageRequest, data *overviewPage) error {
-	const maxCheckedHandlers = 50 // each needs two queries
+	const maxCheckedHandlers = 50 // checking a handler takes two queries
 	overdue := finding{urgency: urgencyOverdue, Text: "Deliveries are overdue", URL: pageURL("outbox")}
 	overdue.Detail = "Run " + m.suggestOutboxCommand("doctor") + " for the cause."
 	if slices.ContainsFunc(data.Handlers.Rows, func(h handlerRow) bool { return h.Oldest.IsOverdue() }) {

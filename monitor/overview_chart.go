@@ -91,8 +91,8 @@ func (c *finishedChart) add(f runquery.Finished) {
 		}
 	}
 	for i, p := range c.Periods {
-		// The gap begins only after GapFrom, which may be the last microsecond of a period. The added millisecond keeps that complete period from
-		// being marked.
+		// Mark the periods that overlap the gap. The gap excludes GapFrom itself, which may be the last microsecond of a period. Without
+		// the added millisecond, that period would be marked although its counts are complete.
 		if !f.GapUntil.Before(p.start) && f.GapFrom.Add(time.Millisecond).Before(p.start.Add(c.step)) {
 			c.Periods[i].HasGap = true
 		}
@@ -107,7 +107,8 @@ func (c finishedChart) HasGap() (hasGap bool) {
 	return hasGap
 }
 
-// Scale returns the number of runs at the top of the chart.
+// Scale returns the number of runs that a bar of full height stands for: the largest count of any period, rounded up to one significant
+// digit.
 func (c finishedChart) Scale() int {
 	highest := 1
 	for _, p := range c.Periods {
@@ -120,11 +121,11 @@ func (c finishedChart) Scale() int {
 	return (highest + unit - 1) / unit * unit
 }
 
-// Heights are pixels and widths are percentages, so that the text keeps its size on any screen.
+// The chart's heights are in pixels, and its widths are percentages. It can thus stretch to any screen width without scaling its text.
 const (
 	chartBaseline    = 124.0
 	chartBarsHeight  = 100.0
-	minSegmentHeight = 4.0 // one failure among thousands of runs stays visible
+	minSegmentHeight = 4.0 // keeps one failed run visible among thousands of others
 )
 
 type chartBar struct {
@@ -136,7 +137,7 @@ type chartBar struct {
 
 type chartSegment struct{ Class, Y, Height string }
 
-// Bars lays the periods out. Failed runs are at the bottom, where their heights are easiest to compare.
+// Bars returns one stacked bar for each period. Failed runs are at the bottom, where their heights are easiest to compare.
 func (c finishedChart) Bars() (bars []chartBar) {
 	slot, scale := 100/float64(len(c.Periods)), float64(c.Scale())
 	percent := func(slots float64) string { return fmt.Sprintf("%.2f%%", slots*slot) }

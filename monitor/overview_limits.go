@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// readLimitFindings adds the limits that need an operator.
+// readLimitFindings adds the problems and notes that a diagnosis of the queue's limits reports.
 func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error {
 	if m.runs.limits == nil {
 		return nil
@@ -86,7 +86,8 @@ func (r *pageRequest) describeLimitFinding(f limits.Finding) (text, url, detail 
 	return describeIdleHolders(f.Idle) + " of the " + limit, url, detail
 }
 
-// describeIdleHolders names the first run, and counts the others.
+// describeIdleHolders describes runs that hold a slot although they are paused, blocked or dead-lettered. It names the first run, and
+// counts the others.
 func describeIdleHolders(idle []limits.IdleHolder) string {
 	subject := "The " + idle[0].Cause() + " run " + quoteName(idle[0].Run)
 	runs := slices.CompactFunc(slices.Clone(idle), func(a, b limits.IdleHolder) bool { return a.Run == b.Run })

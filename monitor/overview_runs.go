@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	maxUntalliedRuns = 5000 // the maximum number of finished runs that a page reads because no engine has counted them yet
-	maxNamedFindings = 3    // the maximum findings of one kind, such as stopped schedules; one more finding counts the rest
+	maxUntalliedRuns = 5000 // a page itself counts up to this many finished runs that no engine has counted yet
+	maxNamedFindings = 3    // the findings of one kind, such as stopped schedules, that addFirst keeps from a long list
 )
 
 // readRunFindings checks a queue's failing runs, schedules, limits, finished runs and indexes. It turns each error into a finding, so that
@@ -57,8 +57,9 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	return err
 }
 
-// addBlockedRuns adds the findings for blocked runs. Strict runs are grouped by how the deployed code differs from what they have stored,
-// and each group gets a finding with its remedy. All other blocked runs share one finding.
+// addBlockedRuns adds the findings for runs that a bug blocks. A strict run (see docs/flow-reference.md#strict-runs) is blocked if the
+// deployed code does not match its stored calls. Such runs get one finding for each kind of mismatch, with its remedy. All other blocked
+// runs share one finding.
 func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureCounts) {
 	var strict, others []runquery.Row
 	for _, row := range failing {
@@ -69,7 +70,7 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 		}
 	}
 	atLeast, url := "", pageURL("stuck", "only", onlyBlocked)
-	if len(strict) > 0 && c.Failing > maxDisplayedCount { // the causes of the remaining runs are unknown
+	if len(strict) > 0 && c.Failing > maxDisplayedCount { // only the first failing runs were read, so a group may be larger
 		atLeast = "At least "
 	}
 	var differences findingList
@@ -138,7 +139,8 @@ func (r *pageRequest) describeSchedule(s runquery.CheckedSchedule) (text, detail
 	return subject + " is " + spellScheduleState(s.State), detail
 }
 
-// addFirst adds the first few findings of all, followed by one finding that counts the rest.
+// addFirst adds the first maxNamedFindings findings of all, followed by one finding that counts the rest. If only one would be left to
+// count, it adds that finding itself.
 func (l *findingList) addFirst(all findingList, one, many, url string) {
 	if len(all) <= maxNamedFindings+1 {
 		*l = append(*l, all...)

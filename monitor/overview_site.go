@@ -12,7 +12,7 @@ type siteOverviewPage struct {
 	Headline string
 	Findings findingList
 	Parts    []partRow
-	Charts   *finishedCharts // nil if no tally could be read
+	Charts   *finishedCharts // nil if no queue's counts of finished runs could be read
 }
 
 type partRow struct {
@@ -59,8 +59,8 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 	return page, nil
 }
 
-// readSummary reads the findings and counts of m for the site's overview. It returns only the error of the execution store. It reads the
-// outbox even after that error, and records an error of the outbox in data.
+// readSummary reads the findings and counts of m for the site's overview. It returns an error only if the execution store fails, and reads
+// the outbox even then. It stores an error of the outbox in data.OutboxError.
 func (m *monitor) readSummary(ctx context.Context, data *overviewPage) (err error) {
 	r := m.newPartRequest(ctx)
 	if m.executionStore != nil {
@@ -108,7 +108,8 @@ func (m *monitor) newPartRow(summary *overviewPage, hasFigures bool) partRow {
 	return row
 }
 
-// IsBacklogPartial reports whether more work may be due than Backlog.
+// IsBacklogPartial reports whether Backlog may be too low, so that the page must add a "+". It is false above maxDisplayedCount, because
+// the formatted count then already ends in "+".
 func (row partRow) IsBacklogPartial() bool {
 	isCut := row.Stats.Due >= maxDisplayedCount && !row.StatsComplete || row.Handlers != nil && row.Handlers.Next != ""
 	return isCut && row.Backlog <= maxDisplayedCount

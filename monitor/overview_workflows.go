@@ -15,17 +15,18 @@ const maxWorkflowRows = 20 // each row needs two queries
 type workflowTable struct {
 	Rows           []*workflowRow
 	Total          int
-	IsFailingLower bool // more runs may be retrying or failing
+	IsFailingLower bool // counting stopped early, so the rows' Retrying and Failing may be too low
 }
 
 type workflowRow struct {
 	Name                                string
 	Running, Waiting, Retrying, Failing int
-	outcomeCounts                       // of the last day
+	outcomeCounts                       // the runs that finished in the last day
 	durations                           runquery.Count
 }
 
-// readWorkflowTable shows the workflows with failures first, and then the busiest.
+// readWorkflowTable returns the overview's table of workflows. Workflows with failures come first, and then those with the most finished
+// runs.
 func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workflowTable, error) {
 	names, err := m.runs.queries.Workflows(r.ctx)
 	if err != nil {
@@ -61,7 +62,7 @@ func (m *monitor) readWorkflowTable(r *pageRequest, data *overviewPage) (*workfl
 	return table, cmp.Or(errs...)
 }
 
-// workflowCell is a count that links to its runs.
+// workflowCell is a cell of the workflow table. It shows a number of runs, and links to their list.
 type workflowCell struct {
 	Heading, Text, URL string
 	IsBad              bool
@@ -87,7 +88,7 @@ func (row *workflowRow) Cells() (cells []workflowCell) {
 	return cells
 }
 
-// Mean and Longest return "" if no duration is known.
+// Mean and Longest format the mean and the longest duration of the workflow's finished runs. They return "" if no duration is known.
 func (row *workflowRow) Mean() string {
 	return row.formatSeconds(row.durations.Seconds / float64(max(row.durations.Timed, 1)))
 }

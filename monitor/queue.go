@@ -7,7 +7,7 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// runQueue is the queue of package flow whose runs the execution store holds.
+// runQueue gives access to the runs of one queue of package flow. A part has one if its execution store belongs to a flow.Engine.
 type runQueue struct {
 	name           string
 	key            string       // the value of the query parameter "queue" that selects it

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// The bounds of the query parameter "refresh", and the value that the pages offer, in seconds.
+// The minimum and maximum of the query parameter "refresh", and the value in the link that turns reloading on.
 const (
 	minRefreshSeconds     = 2
 	maxRefreshSeconds     = 3600
@@ -21,7 +21,7 @@ const (
 // autoRefresh is the template data for reloading a page. The zero value offers no reloading.
 type autoRefresh struct {
 	Seconds   int    // 0 if the page does not reload
-	ReloadURL string // lacks "done", so that the notice of an action is not repeated
+	ReloadURL string // lacks the parameter "done", so that a reload does not repeat the notice of an action
 	ToggleURL string
 }
 

@@ -16,7 +16,7 @@ import (
 var embeddedFiles embed.FS
 
 var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // see scopeTemplates
+	"link": pageURL, "scoped": strings.Clone, "scope": func() string { return "" }, // placeholders, which scopeTemplates replaces
 	"isQueue": func() bool { return false }, "command": func(string, ...string) string { return "" }, "joinNames": joinNames,
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue,
 	"formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,

@@ -19,27 +19,27 @@ import (
 // runPage is the page of an execution that is a run.
 type runPage struct {
 	*executionPage
-	Damage              string // if set, the page has only the fields of executionPage, Parent and Family
+	Damage              string // describes a damaged run; if set, the fields after Family stay empty
 	UnrepairablePart    string // "state", "checkpoint" or "stream", if Damage is in that part
 	Parent              runLink
 	Family              *family
-	IsSchedule          bool // of Workflow.Schedule
+	IsSchedule          bool // the run implements a schedule of Workflow.Schedule
 	IsEditableSchedule  bool
-	IsIdle              bool // the run has not changed for so long that an engine should have handled its due work
+	IsIdle              bool // the run is not paused, and has not changed for over admin.OverdueAfter
 	Started             timeView
 	Duration            string
 	Failure             *runFailure // nil unless the run is retrying
 	InProgress          []attemptRow
 	FailedAttempts      []attemptRow // newest first
 	Blocked             *pendingCallRow
-	Start, Deadline     timeView // of StartOptions.At and Timeout, while they are pending
-	TimedOut            timeView // the deadline that has cancelled the run
-	Cancelled           timeView // the time of any other cancellation
+	Start, Deadline     timeView // the times that StartOptions.At and Timeout set; unset once they are no longer pending
+	TimedOut            timeView // set if a deadline has cancelled the run; the earlier of its own and its parent's
+	Cancelled           timeView // when the run was asked to cancel; unset if TimedOut is set
 	Rewound             timeView
 	Resolvable          []callName
 	Calls               []pendingCallRow // the first pending calls, failing ones first
 	MoreCalls           int
-	LimitCalls          []pendingCallRow // the first few waits for slots; they can be pending while other branches execute
+	LimitCalls          []pendingCallRow // the first few calls that wait for a slot; shown even while other steps execute
 	Limit               callName         // the limit of StartOptions.Ticket
 	Slots               []slotRow
 	MoreSlots           int
@@ -48,15 +48,15 @@ type runPage struct {
 	Periods             []periodRow // newest first
 	EndedPeriod         string      // the number of the period that Chart shows; empty for the current one
 	Input, Result       payloadView
-	Published           payloadView       // from SetState
+	Published           payloadView       // the value that the run has published with SetState
 	Signals             []unreadSignalRow // the oldest unread signals
 	UnreadSignals       int
-	RejectedSignals     []flow.RejectedSignal // the latest
+	RejectedSignals     []flow.RejectedSignal // only the most recent ones
 	Stream              streamView
 	HasChildrenToCancel bool
-	HidesValues         bool // the values of steps are encoded by a custom codec
+	HidesValues         bool // the store has a custom codec, so the page shows no step results; see setValue
 	CanResume           bool
-	SignalNames         []string // of the signals that the run waits for
+	SignalNames         []string // the signals that the run waits for, which the signal form offers
 	SignalKey           string   // deduplicates the signal if the form is submitted twice
 
 	tickets map[string]runformat.Ticket // by the name of the pending call
@@ -116,8 +116,8 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	return page, m.readFailure(r, p)
 }
 
-// describeDamage returns the damaged field and the reason. It leaves out the start of the error's text, which would call the run an
-// execution.
+// describeDamage returns the damaged field and the reason. It does not use the full text of a DamagedError, because that text says
+// "execution" where the pages of a queue say "run".
 func describeDamage(err error) string {
 	if damaged := new(mongostore.DamagedError); errors.As(err, &damaged) {
 		return "damaged field " + damaged.Field + ": " + damaged.Reason
@@ -261,7 +261,7 @@ func (p *runPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCa
 // callName is a parsed flow.Checkpoint.Name.
 type callName struct {
 	Type     runformat.CallKind
-	Name     string  // as the workflow passed it
+	Name     string  // the name that the workflow gave the call, without its kind or a counter
 	Note     string  // distinguishes calls that have the same name
 	Child    runLink // set for a child; has no URL if the child is in no queue that the monitor shows
 	LimitURL string  // set for a wait for a slot

@@ -21,7 +21,7 @@ import (
 
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
-		typedName := cmp.Or(r.form.Get("name"), r.form.Get("other")) // the choice "Another name" has an empty value
+		typedName := cmp.Or(r.form.Get("name"), r.form.Get("other")) // the radio button "Another name" submits an empty "name"
 		payload, formKey := admin.TrimInvisible(r.form.Get("payload")), r.form.Get("key")
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
@@ -40,8 +40,9 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	})
 }
 
-// resolveSignalName returns the awaited signal that typed names, allowing for stray spaces and quotes. It returns an error if typed differs
-// from an awaited signal only in case. It accepts any other name, because the run may wait for that signal later.
+// resolveSignalName returns the name of the signal to send. If typed matches an awaited signal apart from stray spaces and quotes, the
+// result is that signal. If it differs from one only in case, the result is an error, because the signal would stay unread. Any other name
+// is accepted, because the run may wait for that signal later.
 func resolveSignalName(typed string, awaited []string) (string, error) {
 	readings := append([]string{typed}, readingsOf(typed)...)
 	for _, name := range readings {
@@ -93,7 +94,7 @@ func (m *monitor) resumeRun(r *pageRequest, selected []string) (string, error) {
 		case verdict == runquery.SkipHealthy:
 			return "nothing failed", nil
 		case verdict == runquery.SkipFinished:
-			verdict = runquery.Reopen // Engine.Resume refuses, and its error explains why
+			verdict = runquery.Reopen // call Engine.Resume anyway, so that its error explains why the run cannot be resumed
 		case !verdict.ChangesRun():
 			return countOutcomes([]runResult{{Outcome: skipOutcomes[verdict]}}).summary(), nil
 		}
@@ -138,7 +139,8 @@ func (m *monitor) terminateRun(r *pageRequest, selected []string) (string, error
 	})
 }
 
-// checkNoRunIsStranded returns an error if a run would wait forever without the dead letters of run.
+// checkNoRunIsStranded returns an error if discarding the dead letters of run would make a run wait forever. The waiting run is either run
+// itself, or a parent that needs its result.
 func (m *monitor) checkNoRunIsStranded(ctx context.Context, run *mongostore.Inspection) error {
 	waiting, _, err := m.executionStore.RunThatNeedsEntriesOf(ctx, run)
 	if waiting == "" {
@@ -148,7 +150,7 @@ func (m *monitor) checkNoRunIsStranded(ctx context.Context, run *mongostore.Insp
 	return &pageError{Code: http.StatusConflict, Title: "A run needs this dead letter", Text: text}
 }
 
-// controlRun calls act with the selected run, and explains the errors of package flow.
+// controlRun reads the one selected run and calls act with it. It converts common errors of package flow to error pages.
 func (m *monitor) controlRun(r *pageRequest, selected []string, act func(run *mongostore.Inspection) (string, error)) (string, error) {
 	if len(selected) != 1 {
 		return "", invalidFormError("The form must name exactly one run.")

@@ -33,7 +33,7 @@ func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 		p.InProgress = append(p.InProgress, newRow(a))
 	}
 	if len(d.FailedAttempts) == 1 && p.Summary.Status == runformat.Failed && strings.HasSuffix(p.Summary.Outcome, d.FailedAttempts[0].Error) {
-		return // the page shows that error at its top
+		return // the only failed attempt would repeat the run's error, which the page shows at its top
 	}
 	for _, a := range slices.Backward(d.FailedAttempts) {
 		row := newRow(a)
@@ -47,8 +47,8 @@ func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 	}
 }
 
-// readFailure sets p.Failure if the run is retrying. It reads the stored failure record, which the other pages and the command also use.
-// The status alone would not do, because a retrying run is RUNNING during each attempt.
+// readFailure sets p.Failure if the run is retrying. It uses the same query for failures as the other pages and the mongostore command.
+// Checking for the status RETRYING would miss a run during an attempt, when its status is RUNNING.
 func (m *monitor) readFailure(r *pageRequest, p *runPage) error {
 	if p.Finished.IsSet() {
 		return nil

@@ -8,12 +8,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// The bounds of a run's tree.
+// The size limits of the tree of descendants on a run's page.
 const (
 	maxFamilyDepth        = 4
 	maxFamilyRows         = 60
 	maxShownChildren      = 20
-	maxShownGrandchildren = 5  // for each parent below the run
+	maxShownGrandchildren = 5  // the maximum shown children of each descendant
 	familyBatchSize       = 50 // the maximum runs in one query for grandchildren and later generations
 )
 
@@ -36,19 +36,19 @@ type relativeID struct {
 	id    string
 }
 
-// relative is a run in a tree.
+// relative is a node of a family: the page's run, or one of its descendants.
 type relative struct {
 	runquery.Row
 	runLink
 	Duration  string
 	IsFailing bool
-	Shown     []*relative       // the children in the tree
-	Omitted   []omittedChildren // by queue
+	Shown     []*relative       // the children that the tree shows
+	Omitted   []omittedChildren // counts the other children, with one element for each queue
 
 	queue    *monitor
 	parent   *relative
 	children []*relative
-	cutShort []*monitor // the queues that may hold more children
+	cutShort []*monitor // the queues in which a query limit may have left some of the run's children unread
 	isShown  bool
 }
 
@@ -56,7 +56,7 @@ type relative struct {
 type runLink struct {
 	Run   string
 	URL   string // empty if the site lacks the queue
-	Queue string // in words; empty for the page's own queue
+	Queue string // such as "queue billing"; empty for the page's own queue
 }
 
 type omittedChildren struct {
@@ -73,7 +73,8 @@ func describeQueueName(name string) string {
 	return "queue " + name
 }
 
-// linkToQueue makes a result of pageURL lead to the named queue of m's store.
+// linkToQueue returns a link to address, a result of pageURL, in the named queue. That queue is m's own or a sibling of it. The link has no
+// URL if the site does not show the queue.
 func (m *monitor) linkToQueue(queue, address string) runLink {
 	if queue == m.runs.name {
 		return runLink{URL: address}
@@ -158,7 +159,7 @@ func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative
 // parents.
 func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parents []string) error {
 	limit := familyBatchSize
-	if len(f.Root.Shown) == 0 { // the parent is the root
+	if len(f.Root.Shown) == 0 { // only the root has no shown children yet, and its children are read in one large batch
 		limit = maxDisplayedCount + 1
 	}
 	for slices.Sort(parents); len(parents) > 0; {
@@ -209,7 +210,7 @@ func (f *family) readChildren(r *pageRequest, queue, home *monitor, parents []st
 
 func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runquery.Row) {
 	id := relativeID{queue, row.ID}
-	if parent == nil || f.byID[id] != nil { // skip a run that was already added, because reused IDs can make the parents form a cycle
+	if parent == nil || f.byID[id] != nil { // reused IDs can make the parents form a cycle, so add each run only once
 		return
 	}
 	child := &relative{
@@ -219,8 +220,8 @@ func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runqu
 	f.byID[id], f.found, parent.children = child, append(f.found, child), append(parent.children, child)
 }
 
-// chooseShown selects the children that the tree shows. It takes one child from each parent in turn until the tree is full, so that a large
-// family cannot crowd out the others. It takes blocked and failed children first.
+// chooseShown selects the children that the tree shows, in the order of rank. It takes one child from each parent in turn until the tree is
+// full. Otherwise the children of the first parents could use up all rows, and the later parents would show none.
 func (f *family) chooseShown(parents []*relative, depth int) {
 	parents = slices.DeleteFunc(slices.Clone(parents), func(p *relative) bool { return !p.isShown })
 	perParent := maxShownGrandchildren

@@ -11,17 +11,17 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// streamView is the end of a run's stream.
+// streamView is the template data for the latest items of a run's stream.
 type streamView struct {
 	Rows        []*itemRow
 	HasEarlier  bool
-	HidesValues bool // they are encoded by a custom codec
+	HidesValues bool // the store has a custom codec, so the rows have no values; see describedItems
 }
 
 // itemRow is a row of a run's stream. It holds either one item, or the joined text of consecutive items from one attempt of a step.
 type itemRow struct {
 	Step        string
-	First, Last int64 // positions
+	First, Last int64 // the stream positions of the row's first and last item
 	IsDiscarded bool
 	IsText      bool
 	Value       payloadView
@@ -29,8 +29,8 @@ type itemRow struct {
 	attempt int64
 	field   string // see textOfItem
 	pieces  []string
-	singles []*itemRow // the items of the row, if they may be shown one by one
-	isPiece bool       // the item was text before Options.Payload formatted it
+	singles []*itemRow // one row for each item; nil if Options.Payload has changed the joined text
+	isPiece bool       // the row can be joined: its stored value is text, empty or hidden
 }
 
 const (
@@ -38,14 +38,15 @@ const (
 	maxShownTextBytes = 64 << 10
 )
 
-// textFields are the usual names of a piece of text. Joining other fields, such as URLs, would make them unreadable.
+// textFields are the JSON field names under which a stream item usually carries a piece of text. Items with other fields are not joined,
+// because values such as URLs would become unreadable.
 var textFields = []string{"text", "delta", "content", "token", "chunk"}
 
 // textOfItem returns the text of a stream item that is a JSON string, or an object whose only field is one of textFields. field is the name
 // of that field, or empty for a string. ok is false for any other item.
 func textOfItem(value []byte) (text, field string, ok bool) {
 	var decoded any
-	_ = json.Unmarshal(value, &decoded) // anything else is no text
+	_ = json.Unmarshal(value, &decoded) // invalid JSON leaves decoded nil, so ok is false
 	if object, _ := decoded.(map[string]any); len(object) == 1 {
 		for name, member := range object {
 			if slices.Contains(textFields, strings.ToLower(name)) {
@@ -143,8 +144,9 @@ func (row *itemRow) setValue(formatted string, mayBeText bool) {
 	row.IsText, row.Value = false, payloadView{shown, len(formatted) - len(shown)}
 }
 
-// isContinuedBy reports whether next can be joined to row. Pieces of text can, if they have the same form. So can pieces whose values are
-// hidden, or that Options.Payload has replaced with the same notice, so that the page does not repeat that notice for every word.
+// isContinuedBy reports whether next can be joined to row, which may be nil. Two pieces of text can be joined if both are JSON strings, or
+// both use the same field. Pieces are also joined if their values are hidden, or if Options.Payload has replaced both with the same notice.
+// Otherwise the page would repeat that notice for every word.
 func (row *itemRow) isContinuedBy(next *itemRow) bool {
 	return row != nil && row.isPiece && next.isPiece && row.IsText == next.IsText && row.field == next.field && row.Value == next.Value
 }

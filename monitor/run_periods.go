@@ -22,7 +22,7 @@ type periodRow struct {
 type periodPage struct {
 	*runPage
 	Shown   periodRow
-	Missing int // the checkpoints that have been deleted
+	Missing int // the number of the period's checkpoints that have been deleted
 
 	LacksInput bool
 }
@@ -37,7 +37,7 @@ func newPeriodRows(r *pageRequest, d *flow.Description) (rows []periodRow) {
 
 var errPeriodNotKept = &pageError{Code: http.StatusNotFound, Title: "Period not found", Text: "The run has kept no such ended period."}
 
-// loadPeriod loads the ended period that the query parameter "period" names.
+// loadPeriod loads the ended period whose number is in the query parameter "period".
 func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executionPage) (loadedPage, error) {
 	number, err := strconv.Atoi(r.query.Get("period"))
 	if err != nil {
@@ -64,7 +64,8 @@ func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executi
 	return page, err
 }
 
-// setPeriodInput shows no input with a custom codec, for the reason given at setValue.
+// setPeriodInput sets the input of an ended period. With a custom codec it sets none, because the codec might decrypt data that the page
+// should not reveal.
 func (m *monitor) setPeriodInput(p *periodPage, d *flow.Description) {
 	if p.HidesValues {
 		return

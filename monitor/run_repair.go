@@ -82,9 +82,9 @@ func explainRepairError(err error, advice string) *pageError {
 	return problem
 }
 
-// setResolvable lists the steps and undos that an operator can resolve, which are those without a checkpoint. Most are in the run's stored
-// calls. An action's step or an undo that crashes the process on every attempt never gets stored there, so the function also derives those
-// names from d.Actions.
+// setResolvable lists the pending steps and undos that an operator can resolve, which are those without a checkpoint. Most are in
+// p.Stored.Calls. If an action's step or an undo crashes the process on every attempt, it is never stored there, so setResolvable also
+// derives names from d.Actions.
 func (p *runPage) setResolvable(d *flow.Description) {
 	names, nextUndo, hasOutcome := slices.Collect(maps.Keys(p.Stored.Calls)), "", map[string]bool{}
 	for _, cp := range d.Checkpoints {
@@ -93,7 +93,7 @@ func (p *runPage) setResolvable(d *flow.Description) {
 	for _, action := range d.Actions {
 		if step := runformat.StepCall(action.Step, p.Stored.Resumes[action.Step]); !hasOutcome[step] {
 			names = append(names, step)
-		} else if action.State == runformat.ActionUndoing { // the newest is undone first
+		} else if action.State == runformat.ActionUndoing { // actions are undone newest first, so the last match is the next undo
 			nextUndo = runformat.UndoKind.Call(action.Step)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// SignalGroups returns the first names of the run's unread signals. Like p.Signals, it is empty while the snapshot still has a signal that
-// the run has read.
+// SignalGroups groups the run's unread signals by name, and returns up to rowsPerPage groups. It returns nil while the snapshot still has a
+// signal that the run has read, because that signal would be counted as unread; see setRunValues.
 func (p *runPage) SignalGroups() runquery.SignalGroups {
 	if len(p.Signals) == 0 {
 		return nil
@@ -21,10 +21,10 @@ func (p *runPage) SignalGroups() runquery.SignalGroups {
 	return groups[:min(len(groups), rowsPerPage)]
 }
 
-// UndecodableSignals returns p.RejectedSignals without the discarded ones.
+// UndecodableSignals returns the signals in p.RejectedSignals that were not discarded.
 func (p *runPage) UndecodableSignals() []flow.RejectedSignal { return p.filterRejectedSignals(false) }
 
-// DiscardedSignals returns the discarded ones of p.RejectedSignals.
+// DiscardedSignals returns the signals in p.RejectedSignals that were discarded.
 func (p *runPage) DiscardedSignals() []flow.RejectedSignal { return p.filterRejectedSignals(true) }
 
 func (p *runPage) filterRejectedSignals(isDiscarded bool) (signals []flow.RejectedSignal) {
@@ -64,7 +64,8 @@ func (m *monitor) describeDiscardSignals(r *pageRequest, selected []string) (*co
 	}, nil
 }
 
-// discardSignals drops only the signals that the preview has counted. A newer one with the same name may have a corrected payload.
+// discardSignals discards only the signals that the confirmation page has counted, which the form's token identifies. Otherwise it could
+// discard a signal with the same name that was sent since then with a corrected payload.
 func (m *monitor) discardSignals(r *pageRequest, selected []string) (string, error) {
 	name := unescapeFilterValue(r.form.Get("signal"))
 	token := r.form.Get("token")

@@ -7,9 +7,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// slotRow is a slot of a limit that a run or one of its steps holds or waits for.
+// slotRow describes one slot of a limit. The run or one of its steps either holds the slot or waits for it.
 type slotRow struct {
-	Step      callName // zero for the run's own slot
+	Step      callName // zero if the slot is for the whole run
 	Limit     callName
 	IsWaiting bool
 }

@@ -17,7 +17,7 @@ func jsonTextOf(v runformat.Payload) []byte {
 	return bytes.TrimSpace([]byte(v.JSON))
 }
 
-// bytesOf returns nil if v holds no value.
+// bytesOf returns the JSON text of a stored value, or its raw bytes if it is not JSON. It returns nil if v holds no value.
 func bytesOf(v runformat.Payload) []byte {
 	if text := jsonTextOf(v); len(text) > 0 {
 		return text
@@ -58,7 +58,9 @@ func expandRunValue(fields map[string]json.RawMessage, name string) {
 	case json.Unmarshal(fields[name], &v) != nil:
 	case json.Valid(jsonTextOf(v)):
 		fields[name] = jsonTextOf(v)
-		if !json.Valid(fmt.Appendf(nil, "[[[%s]]]", fields[name])) { // package json limits the depth, to which the snapshot adds three levels
+		if !json.Valid(fmt.Appendf(nil, "[[[%s]]]", fields[name])) {
+			// Package json limits the nesting depth, and the snapshot wraps the value in up to three more levels. A value near that limit
+			// would make the whole snapshot invalid.
 			fields[name] = fmt.Appendf(nil, `"%d bytes, nested too deeply to be shown"`, len(fields[name]))
 		}
 	case v.Binary != nil: // show only the size, because Options.Payload could not redact the value in Base64

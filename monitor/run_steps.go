@@ -16,8 +16,8 @@ type stepChart struct {
 	Rows               []stepRow
 	Axis               timeAxis
 	Start              timeView
-	Delay              string // from the start of the run to its first call, if that is notable
-	First, Last, Total int    // the rows' numbers from 1, and the number of calls on all pages
+	Delay              string // the time from the run's start to its first call; set only on the first page, if at least a second
+	First, Last, Total int    // the numbers of the first and last row, counted from 1, and the calls on all pages
 	Oldest, Earlier    string // URLs of other pages; empty if there is none
 	Later, Latest      string
 }
@@ -32,12 +32,12 @@ type stepRow struct {
 	Duration     string
 	Bar          axisRange
 	Value, Input payloadView
-	Action       flow.ActionInfo // zero, like Input, unless the call is an action
+	Action       flow.ActionInfo // Action and Input are zero unless the call is an action
 	Key          string          // the idempotency key, if the call has one
-	RewindTo     string          // the name of the call's checkpoint, if it has one
+	RewindTo     string          // the checkpoint that the row's rewind button names; empty if there is none
 
 	IsResolved, IsRecovered, FollowsRewind bool
-	Gap                                    string // the time since the previous call ended, if that is notable
+	Gap                                    string // the time since the previous call ended; see setGap
 }
 
 // runCall is one call of a run on the time axis. A call that has returned has a checkpoint. Any other call has pending, attempt or both
@@ -51,8 +51,8 @@ type runCall struct {
 	isRecovered bool // flow.Checkpoint.Recovered is set on the call's checkpoint, or on the checkpoint of its start
 }
 
-// isWait reports whether the call has spent most of its time waiting, so that the time axis may shorten it. For a child or a step with
-// retries, the stored data does not say, so isWait assumes a wait if the call took long.
+// isWait reports whether the call has spent most of its time waiting, so that the time axis may shorten it. The stored data does not show
+// how long a child or a step with retries has waited. Such a call counts as a wait if it took longer than maxWorkTime.
 func (c runCall) isWait() bool {
 	const maxWorkTime = 30 * time.Second
 	isLong := c.end.Sub(c.start) > maxWorkTime
@@ -100,7 +100,8 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 	return calls
 }
 
-// callBegunBy maps a successful "start ID" to the call "child ID", and "action NAME" to "step NAME". Otherwise it returns "".
+// callBegunBy returns the name of the call whose beginning cp records, or "" if cp records no beginning. The checkpoint "start ID" begins
+// the call "child ID", unless the start has failed. The checkpoint "action NAME" begins the call "step NAME".
 func callBegunBy(cp *flow.Checkpoint) string {
 	if call := runformat.ParseCall(cp.Name); call.Kind == runformat.ChildStartKind && cp.Kind == "result" {
 		return runformat.ChildCall(call.Name, 0)
@@ -110,7 +111,8 @@ func callBegunBy(cp *flow.Checkpoint) string {
 	return ""
 }
 
-// newStepChart shows the latest calls, or those from the number in the query parameter "from".
+// newStepChart returns one page of the run's calls. The page begins at the call whose number is in the query parameter "from". Without that
+// parameter, it has the latest calls.
 func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description) (stepChart, error) {
 	calls := callsInStartOrder(d, r.now)
 	latest := max(len(calls)-rowsPerPage, 0) + 1
@@ -118,7 +120,7 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	if err != nil || first < 1 {
 		return stepChart{}, invalidRequestError(`The parameter "from" must be a positive number.`)
 	}
-	if first > len(calls) { // ContinueAsNew may have removed the calls
+	if first > len(calls) { // the link may be outdated, for example because ContinueAsNew has removed the calls
 		first = latest
 	}
 	chart := stepChart{First: first, Last: min(first-1+rowsPerPage, len(calls)), Total: len(calls)}
@@ -218,7 +220,7 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 		row.Outcome = cp.Kind
 	}
 	waits := []runformat.CallKind{runformat.SleepKind, runformat.SignalKind, runformat.SelectKind}
-	if row.Class == "good" && slices.Contains(waits, row.Type) { // so that the steps stand out
+	if row.Class == "good" && slices.Contains(waits, row.Type) { // draw finished waits paler, so that the steps stand out
 		row.Class = "waited"
 	}
 	m.setValue(&row, run, cp)
@@ -252,7 +254,7 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 			row.Note = "chose " + winner
 		}
 	case row.Type == runformat.MapKind:
-		if run.Summary.Status != runformat.Done { // only the start of a Map has a checkpoint
+		if run.Summary.Status != runformat.Done { // the checkpoint records only the Map's start, so the Map may not have finished
 			row.Outcome = "started"
 		}
 		if cp.Decode(&value) == nil {

@@ -6,14 +6,15 @@ import "strconv"
 // word.
 const maxFollowedItems = 2000
 
-// streamPage shows only the stream of a run. It can reload often, because it has no form and reads no checkpoints.
+// streamPage shows only the stream of a run. It can reload every few seconds, because it reads no checkpoints, and has no form whose input
+// a reload would clear.
 type streamPage struct {
 	*executionPage
 	Stream    streamView
 	JoinsText bool
 }
 
-// FollowURL returns the URL of the run's stream, which reloads unless the run has finished.
+// FollowURL returns the URL of the page of the run's stream. That page reloads itself unless the run has finished.
 func (p *executionPage) FollowURL(view string) string {
 	if p.Finished.IsSet() {
 		return pageURL("execution", "id", p.ID, "view", view)

@@ -4,8 +4,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// ticketsByCall maps the name of each pending call that waits for a slot to its ticket. The name contains the limit and the key, but cannot
-// be split into them, because both may contain spaces.
+// ticketsByCall maps the name of each pending call that waits for a slot to its ticket, which holds the limit and the key. The call's name
+// contains both too, but cannot be split reliably, because both may contain spaces.
 func ticketsByCall(tickets []runformat.IssuedTicket) map[string]runformat.Ticket {
 	byCall := map[string]runformat.Ticket{}
 	for _, t := range tickets {
@@ -23,7 +23,7 @@ func (p *runPage) parseLimitCall(name string) callName {
 	return callName{Type: runformat.LimitKind, Name: runformat.ParseCall(name).Name, LimitURL: pageURL("limits")}
 }
 
-// activePath is the active path of an execution in a listing. Text is escaped.
+// activePath is Summary.ActivePath, formatted for a listing. Text is escaped.
 type activePath struct {
 	Text    string
 	IsLimit bool // the first pending call of a run is a wait for a slot

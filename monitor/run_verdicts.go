@@ -10,7 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// skipOutcomes has the outcome of each verdict that leaves a run unchanged. The monitor does not skip paused runs.
+// skipOutcomes maps each verdict that leaves a run unchanged to the outcome that the page reports. It has no entry for paused runs, because
+// the monitor changes those too.
 var skipOutcomes = map[runquery.Verdict]runOutcome{
 	runquery.SkipHealthy: runHasNothingFailed, runquery.SkipFinished: runAlreadyFinished, runquery.SkipFailed: runAlreadyFinished,
 	runquery.SkipDeadLettered: runIsDeadLettered, runquery.SkipWaitingForSlot: runWaitsForSlot,
@@ -53,7 +54,8 @@ func (m *monitor) retryRun(r *pageRequest, selected []string) (string, error) {
 	})
 }
 
-// retryRuns ends the backoffs of the selected runs. After an error, its error page says what has happened to the others.
+// retryRuns ends the backoffs of the selected runs. If that fails for any run, it returns an error page that counts the outcomes of all
+// selected runs, so that the operator knows that some may have changed.
 func (m *monitor) retryRuns(r *pageRequest, selected []string) (string, error) {
 	var results []runResult
 	for _, id := range sortedSet(selectedIDs(selected)) {

@@ -23,8 +23,10 @@ type runListPage struct {
 	Rows                           []runListRow
 	Pager                          paginationLinks
 	IsCutShort, IsByID, LacksIndex bool
-	RetryingURL                    string // set if the filter has the status RETRYING, which misses the runs that are RUNNING another attempt
-	CancelURL, ResumeURL           string // of the previews, if they are offered
+	// RetryingURL links to all retrying runs. It is set if the filter has the status RETRYING, because that filter misses a retrying run
+	// during an attempt, when its status is RUNNING.
+	RetryingURL          string
+	CancelURL, ResumeURL string // the previews of the bulk actions; empty if the action is not offered
 }
 
 // runListRow is a run in a listing. If its document is damaged, only ID and Err are set.
@@ -41,11 +43,11 @@ type runListRow struct {
 	Children     foldedChildren
 }
 
-// foldedChildren holds the first children of a run, by ID.
+// foldedChildren holds the first children of a run in the order of their IDs. The list of runs shows them collapsed under that run.
 type foldedChildren struct {
 	Rows             []runListRow
 	HasMore          bool
-	Failed, Retrying int // among Rows
+	Failed, Retrying int // counts only the children in Rows
 }
 
 func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
@@ -93,12 +95,12 @@ func (f executionFilter) runFilter(now time.Time) runquery.Filter {
 	return filter
 }
 
-// namesRuns reports whether f has a condition besides the statuses and the period.
+// namesRuns reports whether f filters by workflow, ID prefix, parent or label.
 func (f executionFilter) namesRuns() bool {
 	return f.Definition != "" || f.Prefix != "" || f.Parent != "" || len(f.Labels) > 0
 }
 
-// WithPreset returns the URL of the listing with another period.
+// WithPreset returns the URL of the listing with its filter on the start time replaced by preset, such as "hour".
 func (f executionFilter) WithPreset(preset string) string {
 	f.Period = startPeriod{Preset: preset}
 	return f.listingURL()

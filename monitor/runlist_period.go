@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// startPeriod filters runs by their start time. It has either a preset or times.
+// startPeriod filters runs by their start time. It has either a Preset, such as the last hour, or explicit bounds in From and Until.
 type startPeriod struct {
 	Preset      string    // a key of presetLengths
 	From, Until time.Time // Until is exclusive
@@ -52,13 +52,13 @@ func parseTimeParameter(query url.Values, name string) (time.Time, error) {
 	return time.Time{}, invalidRequestError(fmt.Sprintf("The parameter %q must be a time in UTC since 1970, such as 2026-03-12T09:30.", name))
 }
 
-// IsSet reports whether the period filters.
+// IsSet reports whether the period has a preset or a bound.
 func (p startPeriod) IsSet() bool { return p != startPeriod{} }
 
 // FromField formats From for a URL or an input of type datetime-local.
 func (p startPeriod) FromField() string { return formatTimeField(p.From) }
 
-// UntilField is like FromField.
+// UntilField formats Until as FromField formats From.
 func (p startPeriod) UntilField() string { return formatTimeField(p.Until) }
 
 func formatTimeField(t time.Time) string {

@@ -27,7 +27,7 @@ type schedulesPage struct {
 type scheduleRow struct {
 	runquery.CheckedSchedule
 	Label                 string // the state in words
-	LastHasRun            bool   // false if the last time was skipped, or its run was deleted
+	LastHasRun            bool   // false if the schedule skipped LastTime, or if that time's run was deleted
 	NextTime, LastTime    timeView
 	Paused, Stopped       timeView
 	FailingSince, RetryAt timeView
@@ -36,7 +36,7 @@ type scheduleRow struct {
 
 type scheduledRunRow struct {
 	runListRow
-	Time string // for which it was scheduled
+	Time string // the time for which the run was scheduled
 }
 
 func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
@@ -55,9 +55,9 @@ func (m *monitor) loadSchedules(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Schedules", templateData: schedulesPage{rows, pager}}, nil
 }
 
-// readSchedulesPage returns one page of schedules. The schedules of Workflow.Schedule come first, and the editable ones of cron.Register
-// follow. The cursor after is either the number of the first kind to skip, or, if it begins with CronPrefix, a cursor among the editable
-// schedules.
+// readSchedulesPage returns one page of schedules. The fixed schedules of Workflow.Schedule come first, and the editable ones of
+// cron.Register follow. If after begins with CronPrefix, it is a cursor among the editable schedules. Otherwise it is the number of fixed
+// schedules to skip.
 func (m *monitor) readSchedulesPage(r *pageRequest, after string) (page []runquery.CheckedSchedule, next string, _ error) {
 	if !strings.HasPrefix(after, runformat.CronPrefix) {
 		skip, err := strconv.Atoi(cmp.Or(after, "0"))
@@ -75,7 +75,8 @@ func (m *monitor) readSchedulesPage(r *pageRequest, after string) (page []runque
 	return append(page, editable...), escapeFilterValue(next), err
 }
 
-// readFixedSchedules lists the schedules that need attention first, so that none of them hides on a later page.
+// readFixedSchedules returns the schedules of Workflow.Schedule. Those with a problem come first, so that an operator sees them without
+// paging.
 func (m *monitor) readFixedSchedules(r *pageRequest) ([]runquery.CheckedSchedule, error) {
 	schedules, err := m.runs.queries.CheckSchedules(r.ctx, r.now)
 	var bad, others []runquery.CheckedSchedule
@@ -103,7 +104,8 @@ var spellScheduleState = strings.NewReplacer(runquery.ScheduleHeldUp, "held up",
 func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
 	runs, err := m.runs.queries.LatestRuns(r.ctx, row.Name, runsPerSchedule)
 	last := row.Last
-	// A schedule that has started no run yet stores its own start as Last, so do not show that as a scheduled time.
+	// Until a schedule starts its first run, Last holds the time at which the schedule itself started. The page must not show that as the
+	// last scheduled time.
 	if last.Equal(row.StartedAt.Round(time.Millisecond).Truncate(time.Second)) {
 		last = time.Time{}
 	}

@@ -13,7 +13,7 @@ type searchPage struct {
 	ID         string
 	Matches    []partLink
 	Unreadable findingList
-	Listings   []partLink // the search for the ID as a prefix
+	Listings   []partLink // for each part, a link to the executions whose IDs start with ID
 }
 
 // loadSearch looks for the query parameter "id" in all stores and queues. It redirects to the match if there is exactly one, and every
@@ -45,7 +45,8 @@ func (s *site) loadSearch(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Search", templateData: data}, nil
 }
 
-// findPageOfID returns the URL of the execution, entry or delivery with this ID, or "". It needs no index but that of _id.
+// findPageOfID returns the URL of the page that shows the execution, entry or delivery with the typed ID, or "" if there is none. It
+// queries only by _id, so it works even if the store's indexes are missing.
 func (m *monitor) findPageOfID(r *pageRequest, typed string) (_ string, firstErr error) {
 	for _, text := range readingsOf(typed) {
 		if m.outboxStore != nil && strings.Contains(text, ":") {

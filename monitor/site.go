@@ -21,7 +21,8 @@ type site struct {
 	queues []*monitor // includes main if its store holds runs
 }
 
-// unnamedQueueKey stands for the queue without a name, because URLs omit empty parameters. No queue has this name.
+// unnamedQueueKey is the value of the query parameter "queue" for the default queue, whose name is empty. An empty value would not work,
+// because URLs omit empty parameters. No queue can be named "-".
 const unnamedQueueKey = "-"
 
 func newSite(store *mongostore.Store, opts Options) *site {
@@ -73,7 +74,8 @@ func (s *site) queueWithKey(key string) *monitor {
 	return nil
 }
 
-// sibling returns the part that shows the named queue of m's own store, or nil if the site lacks it. m must hold runs.
+// sibling returns the part for the named queue that belongs to the same mongostore.Store as m's queue. It returns nil if the site does not
+// show that queue. m must hold runs.
 func (m *monitor) sibling(queue string) *monitor {
 	origin, _ := m.executionStore.Origin()
 	for _, other := range m.site.queues {
@@ -86,10 +88,10 @@ func (m *monitor) sibling(queue string) *monitor {
 
 const sitePageName = "all"
 
-// sitePages are the pages that cover all parts. Only a site that hasOverview has them.
+// sitePages are the pages that cover all parts. They exist only if site.hasOverview reports true.
 var sitePages = map[string]func(*site, *pageRequest) (loadedPage, error){sitePageName: (*site).loadOverview, "search": (*site).loadSearch}
 
-// ServeHTTP passes a request to its part.
+// ServeHTTP passes a request to the part that the query parameter "queue" selects, or serves a page that covers all parts.
 func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	key, name := query.Get("queue"), cmp.Or(query.Get("page"), sitePageName)
@@ -169,8 +171,8 @@ func (m *monitor) scopeTemplates() *template.Template {
 // scoped adds m's parameter "queue" to a result of pageURL, unless the URL already names a queue.
 func (m *monitor) scoped(address string) string { return withQueue(address, m.scope) }
 
-// foreignURL makes a result of pageURL lead to m from a page of any part. Unlike scoped, it names the queue even if m is the main part. m
-// must hold runs.
+// foreignURL adds m's queue to a result of pageURL, for a link on a page of another part. Unlike scoped, it names the queue even if m is
+// the main part. Otherwise the other part's template would add its own queue to the link. m must hold runs.
 func (m *monitor) foreignURL(address string) string { return withQueue(address, m.runs.key) }
 
 func withQueue(address, key string) string {

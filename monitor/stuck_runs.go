@@ -15,7 +15,7 @@ import (
 // stuckRunsPage is the Stuck page of a queue. It lists the failing runs, and then those whose entry is stuck.
 type stuckRunsPage struct {
 	Counts        runquery.FailureCounts
-	Filter        string // describes the filter other than the cause
+	Filter        string // the result of stuckRunFilter.describe
 	ListsRetrying bool
 	Causes        *causeSummary
 	Failing       failingRunTable
@@ -40,7 +40,7 @@ type failingRunRow struct {
 // IsRunning reports whether the next attempt is ready to run or in progress.
 func (row failingRunRow) IsRunning() bool { return row.Status == runformat.Running }
 
-// stuckItem has either a run or an entry.
+// stuckItem is a row of a queue's Stuck page. Either run or entry is set.
 type stuckItem struct {
 	run         *runquery.Row
 	entry       *mongostore.Stuck
@@ -159,7 +159,8 @@ func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (item
 	if err != nil || len(entries) == 0 {
 		return items, next, err
 	}
-	// Read from the start, to include the runs on earlier pages.
+	// A failing run can also have a stuck entry, and would then be listed twice. To mark such entries, read the failing runs from the
+	// start, including those on earlier pages.
 	failing, _, err := m.runs.queries.Failing(r.ctx, "", maxDisplayedCount, maxDisplayedCount+1)
 	isFailing := idSetOf(failing)
 	for i := range entries {

@@ -11,14 +11,14 @@ import (
 // period is a time interval whose end is not before its start.
 type period struct{ start, end time.Time }
 
-// timeAxis maps times to positions. It is linear, except that it shortens the gaps that would leave no space for
-// the rest, such as a wait of days between steps of milliseconds.
+// timeAxis maps times to positions in the chart of a run's calls. It is linear, except that it draws very long intervals as breaks of a
+// fixed width. Otherwise a wait of days would leave no space for steps of milliseconds.
 type timeAxis struct {
-	Breaks []axisRange // the shortened gaps
+	Breaks []axisRange // the intervals that are not drawn to scale
 	Ticks  []axisLabel // offsets from the start of the axis, or from the end of the previous break
 	Labels []axisLabel // the lengths of the breaks
 
-	times     []time.Time // each start and end, ascending
+	times     []time.Time // the start and end times of all calls, sorted and without duplicates
 	positions []percent   // the position of each element of times
 }
 
@@ -48,13 +48,13 @@ func (l axisLabel) Anchor() string {
 
 const (
 	minBreakLength = 10 * time.Second
-	minBreakRatio  = 10 // a gap is shortened if it is this many times as long as all shorter gaps together
+	minBreakRatio  = 10 // see shortenDominantGaps
 
 	minWaitBreakLength = time.Second
-	maxWaitRatio       = 2 // the waits that are drawn to scale are at most this many times as long as the work
+	maxWaitRatio       = 2 // see shortenWaits
 
 	maxBreakWidth   percent = 22
-	maxBreaksWidth  percent = 50 // of all breaks together
+	maxBreaksWidth  percent = 50 // the combined width of all breaks
 	minBarWidth     percent = 0.7
 	minTickDistance percent = 12
 )
@@ -84,7 +84,7 @@ func newTimeAxis(work, waits []period) timeAxis {
 		}
 	}
 	breakWidth := min(maxBreakWidth, maxBreaksWidth/max(breaks, 1))
-	scale := (100 - breaks*breakWidth) / percent(max(linearLength, 1)) // per nanosecond
+	scale := (100 - breaks*breakWidth) / percent(max(linearLength, 1)) // the width of one nanosecond
 	a.positions = make([]percent, len(a.times))
 	for i, gap := range gaps {
 		x, width := a.positions[i], percent(gap.length)*scale
@@ -99,14 +99,15 @@ func newTimeAxis(work, waits []period) timeAxis {
 	return a
 }
 
-// axisGap lies between two neighbouring times of an axis.
+// axisGap is the interval between two adjacent elements of timeAxis.times. isWork is true if any call was working during it.
 type axisGap struct {
 	length          time.Duration
 	isWork, isBreak bool
 }
 
-// shortenWaits marks the longest waits as breaks, until the waits that remain are at most twice as long as the work. Otherwise many waits
-// of a few minutes would shrink the bars of the steps to nothing.
+// shortenWaits marks the longest waits as breaks, until the remaining waits together are at most maxWaitRatio times as long as all work.
+// Otherwise many waits of a few minutes would shrink the bars of the steps to nothing. A wait shorter than minWaitBreakLength is never a
+// break.
 func shortenWaits(gaps []axisGap) {
 	var work, waited float64
 	var waits []time.Duration
@@ -120,7 +121,7 @@ func shortenWaits(gaps []axisGap) {
 	slices.Sort(waits)
 	for _, wait := range waits {
 		if waited += float64(wait); work > 0 && waited > maxWaitRatio*work {
-			minLength := max(wait/2, minWaitBreakLength) // similar waits are drawn alike
+			minLength := max(wait/2, minWaitBreakLength) // include waits half as long, so that nearly equal waits look alike
 			for i, gap := range gaps {
 				gaps[i].isBreak = !gap.isWork && gap.length >= minLength
 			}
@@ -129,8 +130,9 @@ func shortenWaits(gaps []axisGap) {
 	}
 }
 
-// shortenDominantGaps marks a gap as a break if it is far longer than all shorter gaps together. Unlike shortenWaits, it also applies to
-// work, because a step's time includes its wait for a slot. The shortest gap always stays to scale.
+// shortenDominantGaps finds the shortest gap that lasts at least minBreakLength, and minBreakRatio times as long as all shorter gaps
+// together. It marks that gap and all longer ones as breaks. Unlike shortenWaits, it also shortens work, because a step's duration includes
+// its wait for a slot. The shortest gap always stays to scale.
 func shortenDominantGaps(gaps []axisGap) {
 	var linear []time.Duration
 	for _, gap := range gaps {
@@ -151,7 +153,7 @@ func shortenDominantGaps(gaps []axisGap) {
 	}
 }
 
-// addTicks marks round offsets in each stretch between the breaks.
+// addTicks adds ticks at round offsets, such as "+5 s". The offsets start again from zero after each break.
 func (a *timeAxis) addTicks(scale percent) {
 	a.addLabel(&a.Ticks, 0, "0")
 	if len(a.times) == 1 {
@@ -179,7 +181,7 @@ func (a *timeAxis) addLabel(list *[]axisLabel, x percent, text string) {
 	}
 }
 
-// width estimates the space that the label needs on a phone.
+// width estimates the share of the axis that the label covers on a screen as narrow as a phone's.
 func (l axisLabel) width() percent { return 1.8 * percent(len(l.Text)+1) }
 
 func (l axisLabel) left() percent {
@@ -208,7 +210,8 @@ func roundTickStep(atLeast float64) time.Duration {
 	return time.Duration(min(atLeast, math.MaxInt64/2))
 }
 
-// bar returns the range of one of the axis's periods. It is wide enough to be seen, and inside the axis.
+// bar returns the position and width of the bar for p, which must be one of the periods passed to newTimeAxis. A very short bar is widened
+// so that it is visible, and moved left if it would then extend past the end of the axis.
 func (a *timeAxis) bar(p period) axisRange {
 	position := func(t time.Time) percent {
 		i, _ := slices.BinarySearchFunc(a.times, t, time.Time.Compare)

@@ -46,8 +46,8 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		case name == "index":
 			s.Index = formatScalar(value)
 		case i == timeIndex && !at.IsZero(): // this field is the step's time, which At already shows
-		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // it would only repeat the time of the commit
-		case !at.IsZero(): // any other date stays, because its field's name has a meaning
+		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // omit a timestamp that only repeats the commit time in At
+		case !at.IsZero(): // show any other timestamp under its field's name
 			s.Fields = append(s.Fields, namedValue{name, r.newTimeView(at).Exact()})
 		case isEmptyValue(value):
 		case isDocumentOrArray(value):

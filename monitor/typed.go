@@ -7,17 +7,17 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 )
 
-// readingsOf returns the values that the text of a form field may stand for. Pasted text often has stray spaces, quotes or invisible
-// characters, but a stored name may really contain those. A caller therefore takes the first reading that matches stored data. The first
-// reading undoes escapeFilterValue, which the monitor's own links and forms apply. The second is the text as typed, and later ones remove
-// more and more characters.
+// readingsOf returns the variants of a form field's text that the operator may have meant. Pasted text often has stray spaces, quotes or
+// invisible characters, but a stored name may really contain those. A caller therefore takes the first variant that matches stored data.
+// The first variant undoes escapeFilterValue, which the monitor's own links and forms apply. The second is the text as typed, and later
+// ones remove more and more characters.
 func readingsOf(typed string) []string {
 	trimmed := admin.TrimInvisible(typed)
 	bare := admin.Unquote(trimmed)
 	var readings []string
 	for _, reading := range []string{
 		unescapeFilterValue(typed), typed, trimmed, bare, admin.TrimInvisible(bare),
-		removeRunes(bare, admin.IsInvisible), removeRunes(bare, admin.IsSpaceOrInvisible), // a terminal may have wrapped the line
+		removeRunes(bare, admin.IsInvisible), removeRunes(bare, admin.IsSpaceOrInvisible), // a terminal may have wrapped the copied text
 	} {
 		if !slices.Contains(readings, reading) {
 			readings = append(readings, reading)
@@ -33,8 +33,8 @@ func removeRunes(s string, unwanted func(rune) bool) string {
 // tidy removes the spaces and quotes around typed text.
 func tidy(s string) string { return admin.Unquote(admin.TrimInvisible(s)) }
 
-// firstMatching returns the first candidate for which matches is true, and whether there is one. Otherwise it
-// returns the first candidate.
+// firstMatching returns the first candidate that matches, and true. If none matches, it returns candidates[0] and false. It stops at the
+// first error.
 func firstMatching[T any](candidates []T, matches func(T) (bool, error)) (T, bool, error) {
 	for _, c := range candidates {
 		if ok, err := matches(c); ok || err != nil {
