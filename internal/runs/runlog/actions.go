@@ -10,10 +10,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Action describes an action that has a record, which is a checkpoint of KindAction. It has the fields of flow.ActionInfo.
+// Action describes an action, which is a step that the engine undoes if its run fails or is cancelled. An action is known from its record:
+// a checkpoint of KindAction that holds its input. Action has the same fields as flow.ActionInfo.
 type Action struct{ Step, Action, State string }
 
-// IsMisnamedRecord reports whether cp is the record of an action, but lacks the name under which the action looks for it.
+// IsMisnamedRecord reports whether cp is the record of an action, but its name lacks the prefix of runformat.ActionKind. A lookup of the
+// record by the action's name would not find it.
 func (cp *Checkpoint) IsMisnamedRecord() bool {
 	return cp.Kind == KindAction && !strings.HasPrefix(cp.Name, runformat.ActionKind.Call(""))
 }
@@ -64,7 +66,7 @@ func (h *History) Actions(status string, run *runformat.GenerationState) (action
 	return actions
 }
 
-// ReadActions is like History.Actions. It transfers the history only if the run has an action.
+// ReadActions is like History.Actions, but reads from the database. It fetches the whole history only if the run has an action.
 func (s *Store) ReadActions(ctx context.Context, id, status string, run *runformat.GenerationState) ([]Action, error) {
 	g := GenerationID{Generation: run.Generation, Run: id}
 	if records, err := s.findAll(ctx, g.filterByKind(runformat.ActionKind), document.OnlyID); err != nil || len(records) == 0 {

@@ -21,19 +21,21 @@ const (
 	KindSignal    = "signal"
 	KindTimeout   = "timeout"
 	KindCancelled = "cancelled"
-	// Actions have kinds of their own so that a release without actions rejects the run as damaged. Such a release could otherwise end a
-	// failed run without undoing its actions.
+	// Actions have their own kinds, so that a release without support for actions rejects the run as damaged. Otherwise that release could
+	// end a failed run without undoing its actions.
 	KindAction = "action"
 	KindKeep   = "keep"
 )
 
-// GenerationID identifies a generation of a run, and so a set of checkpoints. Start, ContinueAsNew and Rewind begin a generation.
+// GenerationID identifies a generation of a run, and so a set of checkpoints. A run begins a new generation when it starts, and with each
+// ContinueAsNew, rerun or rewind.
 type GenerationID struct {
 	Generation bson.ObjectID
 	Run        string
 }
 
-// key returns the _id of the named checkpoint, or a bound for a range query. The server compares the fields in this order.
+// key returns the _id of the named checkpoint, or a bound for a range query. The server compares two _ids field by field, so the order of
+// the fields must match the order in stored documents.
 func (g GenerationID) key(name any) bson.D {
 	return bson.D{{Key: "gen", Value: g.Generation}, {Key: "run", Value: g.Run}, {Key: "name", Value: name}}
 }
@@ -54,8 +56,7 @@ func (g GenerationID) filterByKind(kind runformat.CallKind) bson.D {
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
 }
 
-// generationOf reads from a checkpoint's _id which run it belongs to, and which generation of that run. A run begins a new
-// generation with each ContinueAsNew, rerun or rewind.
+// generationOf returns the run and the generation in the _id of a checkpoint or a chunk. ok is false if the _id lacks either.
 func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 	generation, hasGeneration := doc.Lookup("_id", "gen").ObjectIDOK()
 	id, hasRun := doc.Lookup("_id", "run").StringValueOK()
@@ -128,7 +129,7 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	return rawbson.EndDocument(bsoncore.AppendInt64Element(doc, "duration", int64(cp.Duration)), start)
 }
 
-// appendRead appends the field "read". It is true if the run has read the whole payload, so that the document has only one copy of that.
+// appendRead appends the field "read". If the run has read the whole payload, the field holds true instead of a second copy of Data.
 func (cp *Checkpoint) appendRead(doc []byte) []byte {
 	if cp.Read.Size() > 0 && cp.Read.JSON == cp.Data.JSON && bytes.Equal(cp.Read.Binary, cp.Data.Binary) {
 		return bsoncore.AppendBooleanElement(doc, "read", true)

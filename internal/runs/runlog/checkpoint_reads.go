@@ -59,11 +59,11 @@ func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint
 	return all, nil
 }
 
-// ReadHistory returns all checkpoints of a generation. If the cached history is not nil and agrees with the server, it
-// transfers only the checkpoints that the cached history lacks.
+// ReadHistory returns all checkpoints of a generation. cached may be nil. If cached agrees with the server, ReadHistory fetches only the
+// checkpoints that cached lacks, and adds them to it.
 //
-// Even with a cached history, the server's checksum and the replay take time in proportion to the number of checkpoints. Each activation
-// also transfers the run's snapshot, which holds the input and the unread signals.
+// The cache does not make the cost of an activation constant. The server still computes a checksum over all checkpoints, and the replay
+// still visits each one. Each activation also fetches the run's snapshot, which holds the input and the unread signals.
 func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History) (h *History, err error) {
 	var missing []*Checkpoint
 	var agrees bool
@@ -80,9 +80,9 @@ func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History
 	return h, s.addWhenDurable(ctx, h, missing)
 }
 
-// readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's remaining checkpoints match the count
-// and checksum in known. They can differ, because a process that has lost its lease can still insert a checkpoint, with a seq that known
-// seems to cover. The caller must then read the whole history.
+// readBeyond returns the checkpoints that known does not cover. agrees reports whether the server's other checkpoints match the count and
+// the checksum in known. If they do not, the caller must read the whole history. For example, a former lease holder can insert a checkpoint
+// with a seq below known.lastSeq, and readBeyond does not return that checkpoint.
 func (s *Store) readBeyond(ctx context.Context, g GenerationID, known historySummary) (beyond []*Checkpoint, agrees bool, err error) {
 	op := rawbson.Op
 	gaps := slices.AppendSeq([]int{}, maps.Keys(known.gaps))
@@ -111,7 +111,7 @@ func (s *Store) readBeyond(ctx context.Context, g GenerationID, known historySum
 
 const maxNamesPerQuery = 1000
 
-// ReadNamed adds those of the named checkpoints that exist to h, and reports whether there were any.
+// ReadNamed reads the named checkpoints and adds them to h. It reports whether any of them exists.
 func (s *Store) ReadNamed(ctx context.Context, h *History, names []string) (foundAny bool, err error) {
 	for names := range slices.Chunk(names, maxNamesPerQuery) {
 		keys := make(bson.A, len(names))
@@ -131,7 +131,7 @@ func (s *Store) ReadNamed(ctx context.Context, h *History, names []string) (foun
 	return foundAny, nil
 }
 
-// ReadConsumedSignals returns the numbers of the signals that waits have consumed, ignoring numbers below first.
+// ReadConsumedSignals returns the sequence numbers of the signals that waits have consumed. It leaves out the numbers below first.
 func (s *Store) ReadConsumedSignals(ctx context.Context, g GenerationID, first int64) (map[int64]bool, error) {
 	filter := append(g.filterByKind(runformat.SignalKind), bson.E{Key: "signal", Value: rawbson.Op("$gte", first)})
 	docs, err := s.findAll(ctx, filter, rawbson.Op("signal", 1))
@@ -178,8 +178,9 @@ func (s *Store) awaitJournaled(ctx context.Context, g GenerationID, name string)
 // openFunc sends the first command of a query.
 type openFunc func(context.Context, *mongo.Collection) (*mongo.Cursor, error)
 
-// open starts a query with the read concern of Store.Load. Behind a router, a weaker read could miss a checkpoint on a
-// shard that has just failed over. A parent would then wait forever for a child that has already notified it.
+// open starts a query with the read concern of mongostore.Store.Load. On a sharded cluster, a weaker read concern could miss a checkpoint
+// on a shard that has just failed over. If that checkpoint held a child's result, the parent would wait forever, because the child has
+// already notified it.
 func (s *Store) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -194,7 +195,8 @@ func (s *Store) open(ctx context.Context, send openFunc) (*mongo.Cursor, error) 
 	return send(ctx, coll)
 }
 
-// query returns all results. Config.OpTimeout applies to each command, because a long history needs any number of getMores.
+// query returns all results of a query. Config.OpTimeout limits each command instead of the whole query, because a long history can need
+// any number of getMore commands.
 func (s *Store) query(ctx context.Context, send openFunc) ([]bson.Raw, error) {
 	return mongox.RetryValue(ctx, func(ctx context.Context) ([]bson.Raw, error) {
 		cursor, err := s.open(ctx, send)
@@ -232,8 +234,8 @@ func (r checkpointReader) Probe(ctx context.Context, g GenerationID) error {
 	return err
 }
 
-// SendBatch reads the checkpoints of several generations with one query. It reads only the cursor's first batch. If there are more results,
-// it asks for each request to be sent again on its own.
+// SendBatch reads the checkpoints of several generations with one query. It reads only the cursor's first batch. If the query fails or has
+// more results, SendBatch sets SendAlone, so that each generation is read again with its own query.
 func (r checkpointReader) SendBatch(ctx context.Context, requests []GenerationID, _ time.Duration) []batch.Result[[]bson.Raw] {
 	filters := make(bson.A, len(requests))
 	for i, g := range requests {

@@ -20,7 +20,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// Store reads and writes the checkpoints of a queue. Concurrent calls share commands.
+// Store reads and writes the checkpoints and the logs of a queue. It batches concurrent reads and inserts into shared database commands.
 type Store struct {
 	Coll         *mongox.DurableCollection
 	runs         *mongostore.Store
@@ -30,10 +30,10 @@ type Store struct {
 	series       *batch.Group[[]bson.Raw, struct{}]
 	reads        *batch.Group[GenerationID, []bson.Raw]
 	storedCount  atomic.Int64
-	isReadOnly   atomic.Bool // the database user may not write; see countJournaled
+	isReadOnly   atomic.Bool // the database user lacks the privilege to write; see countJournaled
 }
 
-// NewStore returns the store for the queue that has the given runs.
+// NewStore returns the Store for a queue. runs is the store of that queue's runs.
 func NewStore(runs *mongostore.Store, support admin.FlowSupport) *Store {
 	s := &Store{Coll: support.Checkpoints(), runs: runs, support: support, usesMajority: support.Config().WriteConcern.W == "majority"}
 	cfg := batch.Config{WithTimeout: support.WithOpTimeout, PrefersLargeBatches: true}
@@ -69,11 +69,12 @@ func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Ch
 	return parseCheckpoint(g, stored)
 }
 
-// insertDocument inserts doc, and returns the document that is stored under the name, which may be another process's.
-// It retries for insertRetryPeriod, unless the server rejects the write.
+// insertDocument inserts doc, and returns the document that is stored under the name, which another process may have inserted first. It
+// retries for insertRetryPeriod, unless the server rejects the write.
 //
-// Giving up would make the step run again, so the period restarts in two cases. If doc was never sent while other inserts succeeded, it was
-// only queued behind them. If the server is overloaded, repeating the step would add to its load.
+// If the insert fails for good, the step runs again. To avoid that, the period restarts in two cases. In the first, doc was never sent
+// while other inserts succeeded, so it was only queued behind them. In the second, the server is overloaded, and repeating the step would
+// add to its load.
 func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
 	began, mayBatch := time.Now(), len(doc) <= MaxBatchedCheckpointBytes
 	var backoff mongox.Backoff
@@ -96,8 +97,8 @@ func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, do
 	}
 }
 
-// tryInsert returns the document that is stored under the name. After a duplicate key, it reads that document with
-// an update that changes nothing, which waits until the document is durable.
+// tryInsert tries once to insert doc, and returns the document that is stored under the name. If the name is taken, tryInsert reads the
+// existing document with an update that changes nothing. Unlike a find, that update waits until the document is durable.
 func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
 	opCtx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
@@ -111,19 +112,19 @@ func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bso
 	return s.Coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
 }
 
-// ErrResultReplaced means that another process has stored a checkpoint for a step first, while this process had already passed its own,
-// unstored result of that step on to later steps.
+// ErrResultReplaced means that another process stored its checkpoint for a step first, but this process has already passed its own result
+// of that step to later steps. Those steps have therefore used a result that will never be stored.
 var ErrResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
 
-// InsertInOrder stores a series of checkpoints durably, each only after those before it. It stops with ErrResultReplaced at a
-// name that another process has taken.
+// InsertInOrder stores a series of checkpoints durably, each only after those before it. If another process has already stored a checkpoint
+// with one of the names, InsertInOrder stops there and returns ErrResultReplaced.
 func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
 	if s.tryInsertInOrder(ctx, g, series) == nil {
 		s.storedCount.Add(1)
 		return nil
 	}
-	// The failed command may have stored the first few checkpoints, or may still do so. Insert treats a checkpoint that is already stored as a
-	// success, so it is safe to insert each again.
+	// The failed command may have stored the first few checkpoints, or may still do so. Inserting each one again is safe, because Insert
+	// succeeds if the same checkpoint is already stored.
 	for _, cp := range series {
 		if stored, err := s.Insert(ctx, g, cp); err != nil {
 			return err
@@ -134,9 +135,9 @@ func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Che
 	return nil
 }
 
-// tryInsertInOrder inserts the series with one command, which concurrent runs may share. On a sharded cluster they do not share it, because
-// the router would visit their shards one after the other, and would continue after a write concern error. The checkpoints of one run are
-// all on one shard, so a command for one run has neither problem.
+// tryInsertInOrder inserts the series with one command, which may also hold the series of other runs. On a sharded cluster, each run gets
+// its own command. For a shared one, the router would visit the runs' shards one after the other, and would continue after a write concern
+// error. A command for one run has neither problem, because all checkpoints of a run are on one shard.
 func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
 	docs, size := make([]bson.Raw, len(series)), 0
 	for i, cp := range series {
@@ -152,7 +153,8 @@ func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*
 	return err
 }
 
-// documentSet is the checkpoints and the kept input of a GenerationID, or the chunks of a logID.
+// documentSet is a group of documents that are deleted together. A GenerationID stands for a generation's checkpoints and its kept input,
+// and a logID for the chunks of a log.
 type documentSet interface {
 	owner() GenerationID
 	filterAll() bson.D

@@ -9,18 +9,18 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// History holds checkpoints of one generation that are known to be durable. During an activation, it also holds the checkpoints that are
-// still queued for writing. A crash or an error can lose those, so a History may be cached only after the activation's commit. It is safe
-// for concurrent use.
+// History holds the checkpoints of one generation that are known to be durable. During an activation, it also holds the checkpoints that
+// are still queued for writing. Cache a History only after the activation's commit. Otherwise the cache could hold queued checkpoints that
+// were never stored. A History is safe for concurrent use.
 type History struct {
 	ID GenerationID
 
 	mu              sync.RWMutex
 	byName          map[string]*Checkpoint
 	consumedSignals map[int64]bool
-	lastConsumed    map[string]int64 // the highest number of a consumed signal, by the signal's name
+	lastConsumed    map[string]int64 // the highest sequence number of a consumed signal, by the signal's name
 	begunItems      map[string]int   // the highest Checkpoint.BegunItems, by MapName
-	LastSeq         int              // the highest Seq; read it only before the history is shared
+	LastSeq         int              // the highest Seq; other packages may read it only before goroutines share the history
 	bytes           int
 	actionRecords   []*Checkpoint
 	keptSteps       map[string]bool
@@ -35,7 +35,7 @@ func NewHistory(g GenerationID, checkpoints []*Checkpoint) *History {
 	return h
 }
 
-// checkpointOverheadBytes is the memory of a checkpoint and its map entries, apart from texts and data.
+// checkpointOverheadBytes estimates the memory that a checkpoint and its map entries use, apart from its strings and payloads.
 const checkpointOverheadBytes = 256
 
 // Add adds cp, unless h already has a checkpoint with that name.
@@ -91,21 +91,21 @@ func (h *History) size() int {
 	return h.bytes
 }
 
-// HasConsumed reports whether a wait has taken the signal with the given number.
+// HasConsumed reports whether a wait has consumed the signal with the given sequence number.
 func (h *History) HasConsumed(signal int64) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.consumedSignals[signal]
 }
 
-// LastConsumed returns the highest number among the signals with the given name that waits have taken, or 0.
+// LastConsumed returns the highest sequence number among the consumed signals with the given name, or 0.
 func (h *History) LastConsumed(name string) int64 {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.lastConsumed[name]
 }
 
-// HasConsumedAnyUpTo reports whether a wait has taken a signal whose number is at most last.
+// HasConsumedAnyUpTo reports whether a wait has consumed a signal whose sequence number is at most last.
 func (h *History) HasConsumedAnyUpTo(last int64) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -135,13 +135,13 @@ func (h *History) Clone() *History {
 	}
 }
 
-// historySummary describes the checkpoints of a cached History, so that the server can return only the others. It covers those with a seq
-// up to lastSeq, apart from gaps.
+// historySummary describes the checkpoints of a cached History, so that the server need only return the others. It covers each checkpoint
+// whose seq is at most lastSeq and is not in gaps. count and sumOfAt include only the covered checkpoints.
 type historySummary struct {
 	lastSeq int
 	gaps    map[int]bool // the values of seq that are reserved for the results of unfinished children
 	count   int64
-	sumOfAt int64 // checksum of their times in Unix milliseconds; detects replaced checkpoints, as after a restore
+	sumOfAt int64 // the sum of Checkpoint.At in Unix milliseconds; detects checkpoints that were replaced, as by restoring a backup
 }
 
 func (h *History) summary() historySummary {
@@ -161,7 +161,8 @@ func (h *History) summary() historySummary {
 	return s
 }
 
-// Smaller histories are not cached, because a full read is cheap and can be batched with the reads of other runs.
+// minCachedHistoryBytes is the size below which a history is not cached. Reading a small history in full is cheap, and that read can be
+// batched with the reads of other runs.
 const minCachedHistoryBytes = 16 << 10
 
 // HistoryCache keeps the histories of an engine's most recently executed runs, up to MaxBytes. A stale entry is harmless, because

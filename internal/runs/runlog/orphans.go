@@ -29,7 +29,8 @@ type OrphanCleaner struct {
 	oldestFailed time.Time // start of the oldest generation whose deletion has failed; zero if there is none
 }
 
-// InstallOrphanCleaner makes Purge on the queue's store delete the checkpoints of the runs that it deletes, and keep the schedules.
+// InstallOrphanCleaner returns the queue's cleaner, and installs it as the purge hook of the queue's store. Purge then also deletes the
+// checkpoints of the runs that it deletes, and keeps the runs that scheduleIDs selects.
 func InstallOrphanCleaner(s *Store, scheduleIDs func(context.Context, []string) ([]string, error)) *OrphanCleaner {
 	return s.support.InstallPurgeHook(&OrphanCleaner{checkpoints: s, scheduleIDs: scheduleIDs}).(*OrphanCleaner)
 }
@@ -53,8 +54,8 @@ func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
 
-// documentSets returns the documents to which a run refers: its log, its current generation and the generations of its kept periods. It
-// leaves out a generation whose ObjectID is zero.
+// documentSets returns the documents to which a run refers: its log, its current generation, and the ended generations that it keeps
+// because of flow.Options.KeepPeriods. It leaves out a generation whose ObjectID is zero.
 func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, generation := range run.KeptGenerations() {
 		if !generation.IsZero() {
@@ -67,8 +68,9 @@ func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	return sets
 }
 
-// orphanSets returns the checkpoints and the log of each generation in run.Orphans. Logs are included because Erase lists a dropped log
-// there. The run's current log is left out, because a log outlives the generation that created it.
+// orphanSets returns the checkpoints and the log of each generation in run.Orphans. It includes logs because Erase adds the origin of the
+// run's log to that list. It leaves out the run's current log, which the run keeps using after it has dropped the generation that created
+// the log.
 func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, orphan := range run.Orphans {
 		if sets = append(sets, GenerationID{orphan, id}); orphan != run.Stream.Origin {
@@ -78,13 +80,14 @@ func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 	return sets
 }
 
-// readGenerations returns those of the runs that exist, by ID. It fills in only the fields that refer to generations. To avoid transferring
-// whole snapshots, the server searches their JSON text for the first member named "generation". So the run's own member must precede its
-// labels and its parent link, which can contain the same name.
+// readGenerations reads the runs with the given IDs, and returns those that exist. It fills in only the fields that refer to generations.
+//
+// To avoid transferring whole snapshots, the server searches their JSON text for the first member named "generation". The run's own member
+// must therefore precede its labels and its parent link. Otherwise the search could find a member of that name in one of those.
 func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[string]*runformat.State, error) {
 	query := document.SnapshotStringQuery(ids, "generation", objectIDTextSize)
 	query.Fields = append(query.Fields.(bson.D), originField, endedPeriodsField, orphansField)
-	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, true) // a run that a stale read misses would lose its checkpoints
+	docs, err := c.checkpoints.support.FindAsLoad(ctx, query, true) // if a stale read missed a run, its checkpoints would be deleted
 	if err != nil {
 		return nil, fmt.Errorf("flow: read the generations of runs: %w", err)
 	}
@@ -92,15 +95,15 @@ func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[
 	for _, doc := range docs {
 		run := new(runformat.State)
 		run.Generation, run.Stream.Origin = objectIDIn(doc, "member"), originOf(doc)
-		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan handles damage
+		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan detects damage
 		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(orphansField.Key))), &run.Orphans)
 		runs[rawbson.String(doc.Lookup("_id"))] = run
 	}
 	return runs, nil
 }
 
-// deleteIfOrphaned deletes each of the sets to which its run does not refer, and returns the others. If a run is damaged or cannot be read,
-// its sets are not deleted.
+// deleteIfOrphaned deletes each set to which its run no longer refers, and returns the other sets. It deletes no set of a run that is
+// damaged or cannot be read.
 func (c *OrphanCleaner) deleteIfOrphaned(ctx context.Context, sets []documentSet) (kept []documentSet, err error) {
 	if len(sets) == 0 {
 		return nil, nil
@@ -160,7 +163,7 @@ func (c *OrphanCleaner) confirmOrphan(ctx context.Context, set documentSet) (boo
 // maxGenerationsPerDelete keeps a delete within Config.OpTimeout, although a generation may have thousands of checkpoints.
 const maxGenerationsPerDelete = 100
 
-// Delete removes the given orphans without checking them. If that fails, the next scan covers them.
+// Delete removes the given orphans without checking that they are orphans. If it fails, the next OrphanScanner.Scan covers them again.
 func (c *OrphanCleaner) Delete(ctx context.Context, orphans ...documentSet) error {
 	for sets := range slices.Chunk(orphans, maxGenerationsPerDelete) {
 		filters := make([]bson.D, len(sets))
@@ -180,10 +183,11 @@ func (c *OrphanCleaner) DeleteOrphans(ctx context.Context, id string, run *runfo
 	return c.Delete(ctx, orphanSets(id, run)...)
 }
 
-// DeleteRun removes the checkpoints, the log and the orphans of a run that has been deleted, or that Erase has given an empty generation.
+// DeleteRun removes the checkpoints, the log and the orphans of a run.
 //
-// The caller must delete the run first. An engine that reads the checkpoints checks afterwards that the run still exists, and so notices
-// the deletion. In the opposite order, the engine could find the run without its checkpoints, and repeat its steps.
+// The caller must first delete the run, or give it an empty generation as Erase does. An engine that reads the checkpoints checks
+// afterwards that the run still exists, and so notices the deletion. If the checkpoints were deleted first, the engine could find the run
+// without them, and repeat its steps.
 func (c *OrphanCleaner) DeleteRun(ctx context.Context, id string, run *runformat.State) error {
 	return c.Delete(ctx, slices.Concat(documentSets(id, run), orphanSets(id, run))...)
 }
@@ -198,7 +202,8 @@ func (c *OrphanCleaner) noteFailure(sets []documentSet) {
 	}
 }
 
-// lowerMark returns the scan's low-water mark, lowered to cover the generations whose deletion has failed since the last call.
+// lowerMark returns the time from which a scan must begin. That is mark, unless the deletion of an older generation has failed since the
+// last call. lowerMark then returns the start of the oldest such generation.
 func (c *OrphanCleaner) lowerMark(mark time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,17 +14,17 @@ import (
 )
 
 const (
-	// fullScanInterval is the time between scans of all generations. Only those scans find an orphan that is older than scanProgress.mark,
-	// such as one that a crash during Delete has left.
+	// fullScanInterval is the time between full scans, which cover all generations. Only a full scan finds an orphan whose generation began
+	// before scanProgress.mark. A crash while an old run is being deleted can leave such an orphan.
 	fullScanInterval = 7 * 24 * time.Hour
-	// maxScanClockSkew is how far the clock of the engine that recorded a full scan may be ahead.
+	// maxScanClockSkew is how far in the future the stored time of a full scan may be, because another engine's clock may be ahead.
 	maxScanClockSkew       = time.Hour
 	generationScanPageSize = 1000
 )
 
-// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Engines share it through a document, so that a
-// restart does not repeat a scan. Without it, every engine would reread all old runs every hour. Wrong progress cannot cause a loss of
-// data, because each generation is checked against its run before it is deleted.
+// scanProgress says how far the checkpoints of a queue have been scanned for orphans. Without it, every engine would reread all old runs
+// every hour. Engines share the progress through a document, so that a restarted engine does not repeat a scan. Wrong progress cannot cause
+// a loss of data, because a scan checks each generation against its run before deleting it.
 type scanProgress struct {
 	mark   time.Time // the low-water mark: the generations that began earlier have been scanned
 	fullAt time.Time // when the latest scan from the oldest generation began
@@ -50,7 +50,7 @@ func (s *OrphanScanner) NeedsFullScan(now time.Time) bool {
 // fullScanInterval, it also covers the generations before the mark.
 func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
 	next, isFull := s.progress, s.NeedsFullScan(now)
-	if cutoff.After(next.mark) { // an engine with a shorter retention may have set a later mark, and a full scan must reach it
+	if cutoff.After(next.mark) { // keep a later mark from an engine with a shorter retention, because a full scan must reach that mark
 		next.mark = cutoff
 	}
 	s.progress.mark = s.Cleaner.lowerMark(s.progress.mark)
@@ -69,8 +69,8 @@ func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
 	return s.writeScanProgress(ctx, next, isFull)
 }
 
-// scanGenerations deletes the orphans among the generations that began in the given period, and reports whether
-// the period had any checkpoints. It trims the other logs to cutoff.
+// scanGenerations deletes the orphans among the generations that began between from and before, and reports whether it found any documents
+// in that range. If TrimsLogs is set, it also deletes the chunks that were written before cutoff from the logs that it keeps.
 func (s *OrphanScanner) scanGenerations(ctx context.Context, from, before, cutoff time.Time) (foundAny bool, err error) {
 	for after := lowestGenerationAt(from); ; foundAny = true {
 		page, more, err := s.Cleaner.checkpoints.generationsBetween(ctx, after, lowestGenerationAt(before))
@@ -106,9 +106,11 @@ func lowestGenerationAt(t time.Time) GenerationID {
 	return g
 }
 
-// generationsBetween returns the first generations and logs that have documents and lie strictly between the bounds, in ascending order.
-// Each log is followed by the generation that created it, even if the page has no checkpoint of that generation. The log's chunks can fill
-// the page, and the next page begins after the generation, so its checkpoints would otherwise be missed.
+// generationsBetween returns one page of the generations and logs that have documents and lie strictly between the bounds, in ascending
+// order.
+//
+// After each log, the page lists the generation that created the log, even if the query returned no checkpoint of that generation.
+// Otherwise the scan would miss those checkpoints when the log's chunks fill the page, because the next page begins after that generation.
 func (s *Store) generationsBetween(ctx context.Context, after, before GenerationID) (found []documentSet, more bool, err error) {
 	ctx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()

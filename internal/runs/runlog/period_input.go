@@ -13,21 +13,23 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// The input of a kept period is a field of one of the period's checkpoints. Release 6 ignores the field, and keeps or deletes it together
-// with the period. That release cannot both ignore and delete a separate document: it reads every checkpoint that it would delete, and its
-// scan deletes the chunks of any generation that began no stream.
+// periodInputField holds the input of an ended period that the run keeps; see flow.Options.KeepPeriods. The field is added to one of the
+// period's checkpoints, so that release 6 of this library ignores it, and keeps or deletes it together with the period. A separate document
+// would not work as well. If it were named like a checkpoint, release 6 would read it as one. If it were named like a chunk, the orphan
+// scan of release 6 would delete it, unless the generation had created the run's log.
 //
-// If no checkpoint can take the field, it goes into a document whose name is MaxKey. Release 6 neither reads nor deletes that one.
+// If the period has no checkpoint, or the first one is too large, the field goes into a separate document whose name is MaxKey. Release 6
+// neither reads nor deletes that document.
 const periodInputField = "period_input"
 
-// filterAll selects the generation's checkpoints, and the document that holds only its input.
+// filterAll selects the generation's checkpoints, and the separate document for its input if there is one; see periodInputField.
 func (g GenerationID) filterAll() bson.D {
 	names := bson.D{{Key: "$gte", Value: g.key("")}, {Key: "$lte", Value: g.key(bson.MaxKey{})}}
 	return bson.D{{Key: "_id", Value: names}, {Key: "_id.run", Value: g.Run}}
 }
 
-// KeepInput durably stores the input of a generation, outside any transaction in ctx. It may be repeated, and does no harm if the
-// generation then continues. input must not be packed.
+// KeepInput durably stores the input of a generation that is about to end. It writes outside any transaction in ctx. It is safe to call it
+// twice, or for a generation that then does not end. The caller must unpack input first, as unpackPayload in package flow does.
 func (s *Store) KeepInput(ctx context.Context, g GenerationID, input runformat.Payload, hasCheckpoints bool) (err error) {
 	ctx = mongox.WithoutSession(ctx)
 	field := bson.E{Key: periodInputField, Value: input.JSON}
@@ -46,7 +48,8 @@ func (s *Store) KeepInput(ctx context.Context, g GenerationID, input runformat.P
 	return nil
 }
 
-// addToFirstCheckpoint stores nothing if the checkpoints have been deleted, so a stalled process cannot bring back an erased input.
+// addToFirstCheckpoint sets the field in the generation's first checkpoint. It stores nothing if the checkpoints have been deleted.
+// Otherwise a stalled process could store the input again after Erase has removed it.
 func (s *Store) addToFirstCheckpoint(ctx context.Context, g GenerationID, field bson.E) error {
 	return mongox.Retry(ctx, func(ctx context.Context) error {
 		ctx, cancel := s.support.WithOpTimeout(ctx)

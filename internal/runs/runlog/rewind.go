@@ -8,14 +8,14 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// AfterRewind returns the Stream of a run whose rewind has dropped the given checkpoints. It lists their steps in Stream.Unresolved. When
-// such a step runs again, its new attempt therefore makes readers discard the items from before the rewind.
+// AfterRewind returns the Stream of a run whose rewind has dropped the given checkpoints. It adds the dropped steps that have emitted items
+// to Stream.Unresolved. When such a step runs again, the Writer therefore tells readers to discard the step's items from before the rewind.
 func (s *Streams) AfterRewind(ctx context.Context, g GenerationID, old runformat.Stream, dropped []*Checkpoint) (runformat.Stream, error) {
 	if !old.Exists() {
 		return old, nil
 	}
 	w := s.NewWriter(nil, g, old, time.Time{}, false)
-	err := w.readLogEnd(ctx) // include the items of a crashed process, which the next generation would never discard
+	err := w.readLogEnd(ctx) // otherwise the next generation would never discard the items that a crashed process has written
 	for _, cp := range slices.Backward(dropped) {
 		step := runformat.ParseCall(cp.Name).Name
 		if _, isKnown := w.state.Unresolved[step]; !isKnown && cp.StreamAttempt != 0 {

@@ -25,12 +25,12 @@ type Writer struct {
 	streams    *Streams
 	host       Host
 	id         GenerationID
-	beganClean bool        // the log had no chunks beyond the snapshot's Stream.End, such as those of a crashed activation
+	beganClean bool        // no earlier activation, such as a crashed one, can have written chunks beyond the snapshot's Stream.End
 	exists     atomic.Bool // the log's origin has been committed in the run's snapshot
 
 	sending   sync.Mutex // held while the log is read or written; guards the next two fields
 	isCurrent bool       // the activation has created the log or read its end
-	activeAt  time.Time  // when the activation began, or last began a write
+	activeAt  time.Time  // when the last write began, or else the activation
 
 	mu            sync.Mutex
 	state         runformat.Stream // changed only with both mutexes held
@@ -38,10 +38,10 @@ type Writer struct {
 	bufferedBytes int
 	writtenCount  int
 	timer         *time.Timer // writes the entries that are not in flight; nil if there are none
-	err           error       // why the buffered entries were dropped
+	err           error       // the error of the failed write, after which all entries are dropped
 }
 
-// logEntry is an item that has no position yet. An entry without data only discards the step's earlier attempt.
+// logEntry is a buffered item, which has no position yet. An entry without data only tells readers to discard the step's earlier attempt.
 type logEntry struct {
 	emitter *Emitter
 	data    runformat.Payload
@@ -50,7 +50,7 @@ type logEntry struct {
 func (e logEntry) hasData() bool { return e.data.JSON != "" || e.data.Binary != nil }
 
 func (e logEntry) size() int {
-	const overhead = 48 // of an item in a chunk
+	const overhead = 48 // the bytes that an item takes in a chunk, apart from its step name and its data
 	return overhead + len(e.emitter.step) + len(e.data.JSON) + len(e.data.Binary)
 }
 
@@ -97,7 +97,8 @@ func (w *Writer) Flush() error {
 	return w.flushEntries(count)
 }
 
-// flushEntries returns once the activation's first count entries are durable. After an error the activation has failed.
+// flushEntries returns once the first count entries of the activation are durable. If a write fails, flushEntries fails the activation and
+// returns the error.
 func (w *Writer) flushEntries(count int) error {
 	for {
 		if entries, err := w.nextEntries(count); len(entries) == 0 { // done; do not wait for w.sending, which a later write may hold
@@ -114,7 +115,8 @@ func (w *Writer) flushEntries(count int) error {
 	}
 }
 
-// nextEntries returns the entries of the next chunk, or none if count entries are written or a write has failed.
+// nextEntries returns the entries for the next chunk. It returns none if the first count entries are already written, or if a write has
+// failed.
 func (w *Writer) nextEntries(count int) ([]logEntry, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// logID identifies a run's log. Its chunks are stored among the checkpoints, with their first position as the name. Numbers
-// sort before strings, so no query for the checkpoints of a generation includes them.
+// logID identifies a run's log by the generation that created it. The log's chunks are stored among the checkpoints, and the name of a
+// chunk is the position of its first item. Numbers sort before strings, so no query for the checkpoints of a generation returns a chunk.
 type logID GenerationID
 
 func (l logID) owner() GenerationID { return GenerationID(l) }
@@ -28,7 +28,6 @@ func (l logID) filterBetween(first, last int64) bson.D {
 	return bson.D{{Key: "_id", Value: l.between(first, last)}, {Key: "_id.run", Value: l.Run}}
 }
 
-// filterAll selects all chunks.
 func (l logID) filterAll() bson.D { return l.filterBetween(0, math.MaxInt64) }
 
 // chunk is an immutable document with consecutive items of a log.
@@ -37,7 +36,7 @@ type chunk struct {
 	first      int64
 	nonce      bson.ObjectID // distinguishes the chunks that different writers try to insert at one position
 	generation bson.ObjectID // the generation of the run that wrote the chunk
-	reruns     int64         // the writer's Stream.Reruns
+	reruns     int64         // the run's Stream.Reruns when the chunk was written
 	at         time.Time
 	items      []Item
 }
@@ -87,7 +86,7 @@ func (i Item) appendFields(doc []byte) []byte {
 	return appendPayload(doc, "data", i.Data)
 }
 
-// chunkPosition returns the first position of a chunk's document. ok is false for a checkpoint.
+// chunkPosition returns the position of the first item in a chunk's document. ok is false if doc is not a chunk.
 func chunkPosition(doc bson.Raw) (first int64, ok bool) {
 	return rawbson.WholeNumber(doc.Lookup("_id", "name"))
 }

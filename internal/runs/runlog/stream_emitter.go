@@ -12,17 +12,19 @@ type Emitter struct {
 	writer        *Writer
 	step          string
 	isTransaction bool
-	failed        int64 // the attempt whose error was stored before Resume; 0 if it has no items
+	failed        int64 // if Resume has reopened the step, the Item.Attempt of its latest failure that emitted items; otherwise 0
 
 	// Writer.mu guards these fields.
 	attempt     int64 // the position of the first item; 0 until that is stored
-	lastEntry   int   // the number of the emitter's last entry, counted over the activation; 0 if it has none
+	lastEntry   int   // the index of the emitter's last entry among all entries of the activation, from 1; 0 if it has none
 	hasReturned bool
 }
 
-// BeginAttempt returns the emitter for one call of a step's function. If an earlier attempt of the step may have emitted items,
-// BeginAttempt queues their discard at once. Waiting for the first Emit would leave them in the stream if this attempt emits nothing. If
-// Resume is retrying the step, failed is the StreamAttempt of its stored error; otherwise it is 0.
+// BeginAttempt returns the emitter for one call of a step's function. If Resume is retrying the step, failed is the StreamAttempt of its
+// stored error; otherwise it is 0.
+//
+// If an earlier attempt of the step may have emitted items, BeginAttempt at once queues an entry that discards them. If that waited for the
+// first Emit, a new attempt that emits nothing would leave the old items valid.
 func (w *Writer) BeginAttempt(step string, isTransaction bool, failed int64) *Emitter {
 	em := &Emitter{writer: w, step: step, isTransaction: isTransaction, failed: failed}
 	if !w.exists.Load() {
@@ -39,7 +41,8 @@ func (w *Writer) BeginAttempt(step string, isTransaction bool, failed int64) *Em
 // ErrStepReturned rejects an item that is emitted after the step's function has returned.
 var ErrStepReturned = errors.New("the step has returned")
 
-// Emit adds an item to the buffer, and first waits if that is full.
+// Emit adds an item to the Writer's buffer. If the buffer is full, Emit first waits for a write, unless the step's own transaction may be
+// blocking that write; see ErrLogBlocked.
 func (em *Emitter) Emit(data runformat.Payload) error {
 	w := em.writer
 	w.mu.Lock()

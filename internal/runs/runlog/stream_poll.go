@@ -34,7 +34,7 @@ type Streams struct {
 	subscribers map[string]map[subscriber]bool // by run ID
 	polls       map[int64]*sharedPoll          // the polls that have not begun, by their time in Unix nanoseconds
 	backoff     mongox.Backoff
-	pausedUntil int64 // the end of that backoff, in Unix nanoseconds
+	pausedUntil int64 // when the backoff after an overloaded server's error ends, in Unix nanoseconds
 }
 
 const (
@@ -42,13 +42,14 @@ const (
 	streamIdleAfter = 5 * time.Second // a reader that has had no item for this long polls only every maxStreamPoll
 )
 
-// sharedPoll is one command for all readers that are due at an instant.
+// sharedPoll combines the requests of all readers whose next poll is at the same instant, so that they can share a command.
 type sharedPoll struct {
 	requests map[*pollRequest]bool
 	done     chan struct{}
 }
 
-// pollRequest asks for the chunks after a position. The other fields may be read once the poll is done.
+// pollRequest asks for the chunks of a log after a position, and with wantsRun also for the state of the run. The poll sets the second
+// group of fields, so read those only once the poll is done.
 type pollRequest struct {
 	log      logID // its generation is zero if the run has no log yet
 	after    int64
@@ -60,8 +61,8 @@ type pollRequest struct {
 	err          error
 }
 
-// subscriber notifies a reader when this engine writes a chunk of its run or finishes that run, so that it need not wait for a poll. If the
-// channel is full, a chunk is dropped, and the reader gets it from the database.
+// subscriber notifies a reader when this engine writes a chunk of the reader's run or finishes that run, so that the reader need not wait
+// for a poll. If the channel written is full, the chunk is not sent, and the reader gets it from the database.
 type subscriber struct {
 	written  chan *chunk
 	finished chan struct{}
@@ -81,7 +82,7 @@ func (s *Streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
 	}
 }
 
-// NotifyFinished lets the readers of a run that this engine has finished end without waiting for a poll.
+// NotifyFinished notifies this engine's readers of a run that the run has finished, so that they can end without waiting for a poll.
 func (s *Streams) NotifyFinished(id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -158,7 +159,7 @@ func (s *Streams) pauseIfOverloaded(err error) {
 	s.pausedUntil = time.Now().Add(s.backoff.Delay(err, 0)).UnixNano()
 }
 
-// maxPollBytes keeps the command of a poll below the server's limit. It suffices for about 30,000 runs with short IDs.
+// maxPollBytes keeps the command of a poll below the server's size limit. One command has space for about 30,000 runs with short IDs.
 const maxPollBytes = 8 << 20
 
 func (s *Streams) answerPoll(requests []*pollRequest) {

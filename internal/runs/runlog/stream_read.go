@@ -16,18 +16,19 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// logReader is one iteration of Engine.Stream. It runs in the consumer's goroutine, and reads only when that asks for an item.
+// logReader holds the state of one call of Follow. It runs in the consumer's goroutine, so it reads only while the consumer waits for an
+// item.
 type logReader struct {
 	*Streams
 	id    string
 	yield func(Item) bool
-	after int64 // as passed to Stream, until the reader is positioned; then the last position that must not be yielded
+	after int64 // the argument of Follow, until seek replaces it with the last position to skip
 
 	log          logID // its generation is zero until the run has a log
-	minReruns    int64 // chunks with a lower reruns are skipped, because they precede a rerun
+	minReruns    int64 // the reader skips a chunk whose field reruns is lower, because that chunk precedes the latest rerun
 	mayBeginLate bool  // the caller accepts that the first items have expired
 	isPositioned bool
-	isRechecking bool  // the log has once been found to end before the caller's position
+	isRechecking bool  // checkPositionExists has already found once that the log ends before the caller's position
 	end          int64 // the last position of the chunks that were read
 
 	mustLoad     bool  // the run must be loaded again, for example because it may have finished
@@ -37,7 +38,7 @@ type logReader struct {
 	limit        int64 // the run's Stream.MaxPosition
 	isSettled    bool  // the last two loads have found the run finished, at the same version
 	version      int64
-	missingSince time.Time // since when the log has ended before finalEnd
+	missingSince time.Time // when the reader first found that the log ends before finalEnd
 	loadedAt     time.Time
 	activeAt     time.Time // when the reader began or last got a chunk
 	isBusy       bool      // the last poll returned a chunk
@@ -83,7 +84,7 @@ func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func
 	}
 }
 
-// load reads the run, and positions the reader once the run has a log.
+// load reads the run. The first time that the run has a log, load also calls seek to find where the reader starts.
 func (r *logReader) load(ctx context.Context) error {
 	var stored storedRun
 	if err := r.Store.runs.Load(ctx, r.id, &stored); err != nil {
@@ -112,8 +113,10 @@ func (r *logReader) load(ctx context.Context) error {
 }
 
 // checkPositionExists reports whether the log reaches the caller's position. If it does not, the position comes from a deleted log, and the
-// error is ErrItemsExpired. During a failover, however, a stale read can make the log seem too short. So after the first miss,
-// checkPositionExists only waits for a current primary and returns false without an error. The caller then loads the run and checks again.
+// error is ErrItemsExpired.
+//
+// During a failover, however, a stale read can make the log seem too short. The first time that the log is too short, checkPositionExists
+// therefore only waits for a current primary, and returns false without an error. Follow then loads the run and checks again.
 func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) (bool, error) {
 	_, last, err := r.Store.findChunk(ctx, logID{stored.Stream.Origin, r.id}, math.MaxInt64)
 	if err != nil || last >= r.after {
@@ -127,7 +130,7 @@ func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) 
 	return false, err
 }
 
-// seek finds the chunk that has the first item to yield.
+// seek positions the reader, so that its next read begins with the chunk that has the first item to yield.
 func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 	log, after, start := logID{stored.Stream.Origin, stored.ID}, r.after, stored.Stream.Start
 	switch isNewLog := !r.loadedAt.IsZero(); {
@@ -187,7 +190,8 @@ func (r *logReader) read(ctx context.Context) error {
 	return nil
 }
 
-// deliver yields those items of the chunks that the consumer has not had yet. The chunks must be durable, and sorted by position.
+// deliver yields the items of the chunks, except those that the consumer has already received. The chunks must be durable, and sorted by
+// position.
 func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 	began := time.Now()
 	for _, c := range chunks {
@@ -250,7 +254,7 @@ func (r *logReader) applyAnswer(ctx context.Context, request *pollRequest) error
 	if mongox.IsOverloaded(request.err) { // separate reads would multiply the load
 		return request.err
 	}
-	if request.err != nil || request.isIncomplete { // the cause may be another run's backlog, damage or shard, so read alone
+	if request.err != nil || request.isIncomplete { // another run in the shared poll may be the cause, so read this run separately
 		r.mustLoad = true
 		return nil
 	}

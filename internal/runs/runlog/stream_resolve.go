@@ -22,11 +22,11 @@ func (w *Writer) Resolve(checkpointOf func(step string) *Checkpoint, hasReturned
 	for _, step := range slices.Sorted(maps.Keys(unresolved)) {
 		cp := checkpointOf(step)
 		switch {
-		case cp == nil && hasReturned: // after a crash or a deploy, the function has not called the step again
+		case cp == nil && hasReturned: // after a crash or a deploy, the function has returned without calling the step again
 			err = w.restoreAttempt(ctx, step, 0)
 		case cp == nil: // a retry will discard the items
 			continue
-		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // Resume would discard cp's attempt and leave this one
+		case cp.Kind == KindError && cp.StreamAttempt != unresolved[step]: // a later Resume would discard only cp's items
 			err = w.restoreAttempt(ctx, step, 0)
 		case cp.Kind == KindCancelled && unresolved[step] != 0 && unresolved[step] <= w.state.Rewound: // the items predate a rewind
 			err = w.restoreAttempt(ctx, step, 0)

@@ -22,7 +22,8 @@ const chunksPerPage = 200
 
 var withoutValues = rawbson.Op("items.data", 0)
 
-// findPage returns the first reply to a query for at most limit chunks. order is 1 or -1, and projection may be nil.
+// findPage queries for at most limit chunks, and returns the cursor's first batch and whether more chunks may follow. order is 1 for
+// ascending positions and -1 for descending ones. projection may be nil.
 func (s *Store) findPage(ctx context.Context, filter, projection bson.D, order, limit int) ([]bson.Raw, bool, error) {
 	var docs []bson.Raw
 	var more bool
@@ -56,7 +57,7 @@ func (s *Store) readChunks(ctx context.Context, log logID, after int64, projecti
 	return s.findChunks(ctx, log, log.filterBetween(after+1, math.MaxInt64), projection, 1, chunksPerPage)
 }
 
-// forEachChunk calls fn for the chunks that begin after a position, until it returns false.
+// forEachChunk calls fn for each chunk that begins after a position, until fn returns false.
 func (s *Store) forEachChunk(ctx context.Context, log logID, after int64, projection bson.D, fn func(*chunk) bool) error {
 	for {
 		chunks, more, err := s.readChunks(ctx, log, after, projection)
@@ -71,7 +72,7 @@ func (s *Store) forEachChunk(ctx context.Context, log logID, after int64, projec
 	}
 }
 
-// findChunk returns the bounds of the last chunk that begins at or before a position, or zeros if there is none.
+// findChunk returns the first and the last position of the last chunk that begins at or before position, or zeros if there is none.
 func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first, last int64, err error) {
 	chunks, _, err := s.findChunks(ctx, log, log.filterBetween(0, position), withoutValues, -1, 1)
 	if len(chunks) == 0 {
@@ -80,10 +81,10 @@ func (s *Store) findChunk(ctx context.Context, log logID, position int64) (first
 	return chunks[0].first, chunks[0].last(), nil
 }
 
-// insertChunk stores c durably, and reports false if another chunk has its position.
+// insertChunk stores c durably, and reports false if another chunk already has its position.
 //
-// A writer inserts only at the end of the log. If another writer got there first, the loser reads the new end and tries again. The log
-// therefore has no gaps, and no chunk can appear at a position that a reader has already passed.
+// A writer inserts only at the end of the log. If another writer has taken that position, the writer reads the new end and tries again. The
+// log therefore has no gaps, and no chunk can appear at a position that a reader has already passed.
 func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err error) {
 	stored, err := s.insertDocument(ctx, c.log.owner(), c.first, c.marshal())
 	if err != nil {
@@ -96,9 +97,12 @@ func (s *Store) insertChunk(ctx context.Context, c *chunk) (isStored bool, err e
 // journalDelay is twice the interval at which a server flushes its journal by default.
 const journalDelay = 200 * time.Millisecond
 
-// awaitDurable waits until a server crash can no longer lose the given chunks, which a query has returned, or the chunks before them. Only
-// a standalone server needs this, because it returns an insert before that is in its journal. An update that changes nothing makes the
-// server flush the journal. If the database user may not write, awaitDurable waits for journalDelay instead.
+// awaitDurable waits until a server crash can no longer lose the given chunks or the chunks before them. The chunks come from a query, and
+// only a standalone server returns an insert before it is in the journal. Without the wait, a reader could receive items that a crash then
+// removes.
+//
+// An update that changes nothing makes the server flush the journal. If the database user lacks the privilege to write, awaitDurable waits
+// for journalDelay instead.
 func (s *Store) awaitDurable(ctx context.Context, chunks ...*chunk) error {
 	if len(chunks) == 0 {
 		return nil

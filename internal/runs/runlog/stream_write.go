@@ -14,9 +14,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A process that has lost its lease must not append to the log after the new lease holder has. No lease check per insert is needed for
-// that. A writer inserts only at the end of the log as it knows it, and accepts a later end only after checking its lease. So once the new
-// holder has stored a chunk, the old holder's next insert finds its position taken, and its lease check then fails.
+// A former lease holder must not append to the log after the new lease holder has done so. The Writer ensures that without checking its
+// lease before each insert. It inserts only at the end of the log as it knows it, and it checks its lease whenever it finds a later end.
+// Once the new holder has stored a chunk, the former holder's next insert finds its position taken, and its lease check then fails.
 
 // NewWriter returns a Writer that continues from stored, the Stream in the run's snapshot. began is when the activation began. beganClean
 // means that no earlier activation can have written chunks beyond stored.End. NewWriter sends no command.
@@ -91,8 +91,8 @@ func (w *Writer) prepareWriteWithRetries(ctx context.Context) error {
 	}
 }
 
-// prepareWrite creates the log or finds its end. It checks the lease if another process has written to the log, or if the writer has been
-// idle for so long that the lease may have expired. In the second case the insert alone would not reveal the loss, because a new lease
+// prepareWrite creates the log or finds its end. It checks the lease if another process has written to the log, or if the lease may have
+// expired, for example because the writer has been idle for long. The insert alone would not reveal an expired lease, because a new lease
 // holder that has emitted nothing leaves the next position free.
 func (w *Writer) prepareWrite(ctx context.Context) (err error) {
 	mayBeStale := time.Since(w.activeAt) > cmp.Or(w.streams.MaxWritePause, defaultMaxWritePause) || w.host.HasEnded()
@@ -123,7 +123,7 @@ func (w *Writer) createLog(ctx context.Context) error {
 	return nil
 }
 
-// readLogEnd advances w.state over the chunks after the end that it knows. Such chunks come from another process, for example one that
+// readLogEnd reads the chunks after w.state.End, and updates w.state with them. Such chunks come from another process, for example one that
 // crashed before it committed the run.
 func (w *Writer) readLogEnd(ctx context.Context) error {
 	var last []*chunk
@@ -171,7 +171,8 @@ func (w *Writer) newChunk(entries []logEntry) (*chunk, map[*Emitter]int64) {
 	return c, attempts
 }
 
-// noteChunk advances the writer's state over a stored chunk.
+// noteChunk updates the end of the log and Stream.Unresolved for a chunk that is stored. It also gives each emitter in attempts its
+// Item.Attempt.
 func (w *Writer) noteChunk(c *chunk, attempts map[*Emitter]int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

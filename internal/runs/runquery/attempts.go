@@ -12,7 +12,8 @@ import (
 )
 
 // publishedAttempts is the field lease.steps of a run's document, which lists the step attempts in progress. Seq and Token identify the
-// writer's wake event and lease, so that ReadAttempts can ignore the attempts of a crashed process after another has taken over.
+// wake event and the lease of the engine that wrote the field. Without them, ReadAttempts would return the attempts of a crashed engine
+// after another engine has taken over the run.
 type publishedAttempts struct {
 	Seq      int64               `bson:"seq"`
 	Token    string              `bson:"token"`

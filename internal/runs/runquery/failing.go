@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// FailureCounts holds the numbers of retrying runs that flow.Stats reports. Failing counts those of them that need an operator's attention
-// (see Failure.IsStuck), and Blocked counts the failing runs that a bug blocks.
+// FailureCounts holds the numbers of retrying runs that flow.Stats reports. Failing counts the retrying runs that need an operator's
+// attention (see Failure.IsStuck). Blocked counts the failing runs that are blocked by a bug in their workflow.
 type FailureCounts struct {
 	Retrying, Failing, Blocked int
 	OldestFailure              time.Time
@@ -28,7 +28,8 @@ type FailureCounts struct {
 
 const retryingRunsBatchSize = 1001
 
-// CountFailures counts the retrying runs. It makes two searches, and if maxRuns is positive, each reads at most that many runs.
+// CountFailures counts the retrying runs. It finds them with the two searches of scanRetryingRuns. If maxRuns is positive, each search
+// reads at most that many runs.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
 	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
@@ -102,9 +103,10 @@ func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
 	}
 }
 
-// scanRetryingRuns calls visit for each run that has a Failure, until visit returns false. It first reads the index of failing runs.
-// Earlier releases do not add runs to that index, so it then searches the RETRYING runs for the rest. If the index is missing, it searches
-// the RETRYING and then the RUNNING runs. If maxRuns is positive, each of the two searches reads at most that many runs.
+// scanRetryingRuns calls visit for each run that has a Failure, until visit returns false. It makes two searches. The first reads the index
+// of failing runs. Earlier releases do not add runs to that index, so the second search reads the RETRYING runs and visits those that the
+// index lacks. If the index does not exist, the searches read the RETRYING runs and then the RUNNING runs instead. If maxRuns is positive,
+// each search reads at most that many runs.
 func (q *Queue) scanRetryingRuns(
 	ctx context.Context, at listPosition, maxRuns int, visit func(Row, listPosition) bool,
 ) (isPartial bool, _ error) {

@@ -17,12 +17,12 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// UnfinishedChildIDs returns all unfinished runs of this queue whose parent has the given ID. It uses the index on parent_id, not one on
-// status. A child whose status changes during a scan of such an index moves within the index, and could be missed.
+// UnfinishedChildIDs returns the IDs of all unfinished runs of this queue whose parent has the given ID. It uses the index on parent_id. A
+// scan of an index on status could miss a child whose status changes during the scan, because the child then moves within that index.
 func (q *Queue) UnfinishedChildIDs(ctx context.Context, parent string) (ids []string, _ error) {
 	index := indexes.RunsByParent
 	filter := bson.D{{Key: "parent_id", Value: parent}, {Key: "finished_at", Value: nil}, {Key: "$and", Value: bson.A{index.PartialFilter()}}}
-	// A new primary's majority read could miss a child, which would then never be cancelled.
+	// Use the read concern local. On a new primary, a majority read could miss a child, which would then never be cancelled.
 	query := document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, IsLocal: true}
 	docs, err := q.storeInternals.Find(mongox.WithoutSession(ctx), query)
 	if err != nil {

@@ -21,8 +21,8 @@ const (
 	maxItemsBytes  = 1 << 20
 )
 
-// LatestItems returns up to limit items from the end of a run's stream, oldest first. Items are stored in documents called chunks. It stops
-// early after about 1 MiB or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints.
+// LatestItems returns up to limit items from the end of a run's stream, oldest first. The items are stored in documents called chunks.
+// LatestItems stops early after about 1 MiB or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints.
 func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []runlog.Item, _ error) {
 	last := stream.MaxPosition(status)
 	for chunks, size, more := 0, 0, stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
@@ -47,7 +47,7 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 	return items, nil
 }
 
-// findLatestChunks returns up to chunksPerQuery documents of a run's stream, latest first, whose first item has a position of at most last.
+// findLatestChunks returns up to chunksPerQuery chunks of a run's stream that begin at or before the position last, latest first.
 func (q *Queue) findLatestChunks(ctx context.Context, id string, origin bson.ObjectID, last int64) ([]bson.Raw, error) {
 	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()

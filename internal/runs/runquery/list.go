@@ -27,13 +27,13 @@ type Filter struct {
 	TopLevel bool
 	// WithoutSchedules leaves out the internal runs that hold the state of schedules.
 	WithoutSchedules bool
-	// StartsFromLabels examines only runs that have one of the Labels, however many do. Otherwise the list of a customer with many
-	// runs would skip through the runs of all other customers, and its cursors would reveal their IDs.
+	// StartsFromLabels makes a newest-first listing use the index of labels, even if many runs have the Labels. Otherwise a listing of one
+	// customer's runs could examine the runs of all other customers, and its cursors would reveal their IDs.
 	StartsFromLabels bool
 }
 
-// Matches reports whether f selects r. A damaged run matches the conditions on its Summary, because those fields are unknown. It must
-// still have the labels, or one customer's list would show the damaged runs of all others.
+// Matches reports whether f selects r. The Summary of a damaged run is unknown, so such a run passes all conditions except Labels and
+// WithoutSchedules. If it also passed Labels, one customer's list would show the damaged runs of all other customers.
 func (f Filter) Matches(r Row) bool {
 	for _, label := range document.EncodeLabels(f.Labels) {
 		if !slices.Contains(r.storedLabels, label) {
@@ -54,8 +54,8 @@ func (f Filter) Matches(r Row) bool {
 
 func (f Filter) filtersByStartTime() bool { return !f.From.IsZero() || !f.Before.IsZero() }
 
-// cursorDigest returns the hash that ties a cursor to this filter. It omits From and Before, because for "the last hour" they change with
-// every request. If they were hashed, the cursor of the second page would be rejected.
+// cursorDigest returns the hash that ties a cursor to this filter. It omits From and Before, because a filter such as "the last hour" has
+// new times in every request. If they were hashed, the request for the second page would have its cursor rejected.
 func (f Filter) cursorDigest() []byte {
 	return cursor.Digest("runs %q %q %q %q %q %t", f.Workflow, f.IDPrefix, f.ParentID, f.Statuses, f.Labels, f.TopLevel)
 }
@@ -72,8 +72,9 @@ type Page struct {
 	IsByID, LacksIndex bool
 }
 
-// List returns up to limit runs, newest first; runs without a start time come last. It stops after examining about maxExamined runs. after
-// is Page.Next of the previous page, or empty. Returns ErrInvalid if f is invalid, or if that cursor belongs to another filter.
+// List returns up to limit runs, newest first unless Page.IsByID is set. Runs without a start time come last. List stops after examining
+// about maxExamined runs. after is Page.Next of the previous page, or empty. Returns ErrInvalid if f is invalid, or if after belongs to
+// another filter.
 func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
 	// Let Store.List validate the filter. With an empty list of statuses, it sends no query.
 	none := mongostore.ListOptions{
@@ -195,9 +196,11 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	return q.decodeRows(docs), err
 }
 
-// FilterByUnreachedPayments keeps only the runs with unreached payments, which are payment steps that had begun, but that the workflow
-// function stopped reaching after a deploy. The server searches the snapshots' text for them. A copy in the indexed field "run" would be
-// unreliable, because an earlier release preserves the list in the snapshot but would erase the copy.
+// FilterByUnreachedPayments keeps only the runs that have an unreached payment. That is a step with its own IgnoreCancel that had begun,
+// but that the workflow function no longer reaches after a deploy.
+//
+// The server searches the text of the snapshots for State.UnreachedPayments. A copy of that list in the indexed field "run" would be
+// unreliable, because a commit by an earlier release keeps the list in the snapshot but would erase the copy.
 func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
 	ids, isMatch := make([]string, len(runs)), map[string]bool{}
 	for i, run := range runs {
@@ -211,7 +214,7 @@ func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore
 	return slices.DeleteFunc(runs, func(run mongostore.Summary) bool { return !isMatch[run.ID] }), err
 }
 
-// Children returns up to limit runs of this queue whose parent's ID is in parents, sorted by that ID and then by their own.
+// Children returns up to limit runs of this queue whose parent's ID is in parents, sorted by the parent's ID and then by their own ID.
 func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Row, error) {
 	if len(parents) == 0 {
 		return nil, nil

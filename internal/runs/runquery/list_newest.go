@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// maxMergedIndexRanges is the most index ranges that MongoDB merges in sorted order for one query. Each combination of $in values is a
-// range. With more of them, the server would read every matching run and sort in memory.
+// maxMergedIndexRanges is the maximum number of index ranges that MongoDB merges in sorted order for one query. Each combination of $in
+// values is one range. With more ranges, the server would read every matching run and sort in memory.
 const maxMergedIndexRanges = 200
 
 const startedAtPath = "run.started_at"
@@ -24,7 +24,7 @@ const startedAtPath = "run.started_at"
 // labels, if f.StartsFromLabels is set, or if f has labels but no workflow or status. Otherwise it uses the index of workflows and
 // statuses. Both indexes sort runs alike, so a cursor stays valid if the next page uses the other one.
 func (q *Queue) newestFirstReader(ctx context.Context, f Filter, maxExamined int) (candidateReader, error) {
-	if len(f.Labels) == 1 && f.StartsFromLabels { // no count could change the choice
+	if len(f.Labels) == 1 && f.StartsFromLabels { // skip findRareLabel, because this is the only label that it could return
 		onlyLabel := rawbson.Op("labels", document.EncodeLabels(f.Labels)[0])
 		return q.mergedRangesReader(ctx, f, indexes.RunsByLabel, []bson.D{onlyLabel}, nil), nil
 	}
@@ -121,7 +121,8 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
 	if kinds != nil {
-		// unknown matches a missing run.kind with $not. Comparing with null would double the index ranges, and could exceed maxMergedIndexRanges.
+		// The filter unknown uses $not to match a missing run.kind. A comparison with null would double the number of index ranges, which
+		// could then exceed maxMergedIndexRanges.
 		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}

@@ -40,8 +40,8 @@ func (q *Queue) CreateIndexes(ctx context.Context) error {
 	return q.storeInternals.WrapSetupError(runs, indexes.Create(ctx, q.storeInternals.WithOpTimeout, runs.Collection, indexes.Runs))
 }
 
-// IsEmpty reports whether the queue has no runs, and false if the query fails. If it is true, CreateIndexes finishes at once. On a
-// collection that has documents, an index build waits for every voting member of the replica set, and so hangs while one is down.
+// IsEmpty reports whether the queue has no runs. It returns false if the query fails. On an empty queue, CreateIndexes finishes at once. On
+// any other, an index build waits for every voting member of the replica set, and so hangs while one member is down.
 func (q *Queue) IsEmpty(ctx context.Context) bool {
 	ctx, cancel := q.storeInternals.WithOpTimeout(ctx)
 	defer cancel()
@@ -49,7 +49,8 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 	return err == nil && n == 0
 }
 
-// LacksIndexes reports whether any of indexes.RunLists is missing or still being built. It needs only the privilege find.
+// LacksIndexes reports whether any of indexes.RunLists is missing or still being built. It tries a query with each index, so the database
+// user needs only the privilege "find".
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	for _, index := range indexes.RunLists {
 		filter := rawbson.Op(index.Keys[0].Key, "")
@@ -83,7 +84,8 @@ func (q *Queue) findRuns(ctx context.Context, query document.Query) ([]bson.Raw,
 	return q.readAll(ctx, cursor, err)
 }
 
-// findRunsEvenWithoutIndex is like findRuns, but ignores the hint if its index is missing. Runs can be stored before the first Setup.
+// findRunsEvenWithoutIndex is like findRuns, but repeats the query without the hint if the hinted index is missing. That happens if runs
+// are stored before the first call of Setup.
 func (q *Queue) findRunsEvenWithoutIndex(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 	docs, err := q.findRuns(ctx, query)
 	if errors.Is(err, errIndexMissing) {

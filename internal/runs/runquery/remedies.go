@@ -24,11 +24,12 @@ type Condition struct {
 	MayReopen                bool // the run is FAILED, and may have a failed step or child that flow.Engine.Resume can retry
 }
 
-// Condition returns the condition of a listed run. A Row does not say which calls have failed, so any run that ended as FAILED may reopen.
+// Condition returns the condition of a listed run. A Row does not say which calls have failed, so MayReopen is true for every run that
+// ended as FAILED.
 func (r Row) Condition() Condition {
 	return Condition{
 		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
-		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil, // a run that has ended has no Failure
+		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil, // an ended run has no Failure
 	}
 }
 
@@ -78,7 +79,7 @@ func ResumeVerdict(run Condition) Verdict {
 		return Requeue
 	case run.MayReopen:
 		return Reopen
-	case runformat.IsFinished(run.Status) && !run.IsRetrying: // a retrying run has a finished status only if that is damaged
+	case runformat.IsFinished(run.Status) && !run.IsRetrying: // a retrying run has a finished status only if the status is damaged
 		return SkipFinished
 	case !run.IsRetrying:
 		return SkipHealthy
@@ -90,11 +91,13 @@ func ResumeVerdict(run Condition) Verdict {
 
 // RetryOptions adjusts how a run is retried. The monitor uses the zero value, and `mongostore retry` sets the fields.
 type RetryOptions struct {
-	// SkipPaused leaves a paused run unchanged. `mongostore retry` sets it, because scripts rely on the exit code that reports a paused run.
+	// SkipPaused leaves a paused run unchanged. `mongostore retry` sets it, because scripts rely on the command's exit code for a paused
+	// run.
 	SkipPaused bool
 	// RequeueBackoff requeues a RETRYING run whose backoff timer was dead-lettered. The flags -all and -cause of `mongostore retry` set it.
 	RequeueBackoff bool
-	// IsLeased says that an engine is executing the run. If the run is retrying, its backoffs end whatever its status and dead letters.
+	// IsLeased says that an engine is executing the run. If the run is also retrying, the verdict is EndBackoff, regardless of the run's
+	// status and dead letters.
 	IsLeased bool
 }
 
@@ -114,16 +117,17 @@ func RetryVerdict(run Condition, opts RetryOptions) Verdict {
 	}
 }
 
-// TicketRepair describes how a repair restores a run to the index of tickets, through which limits find their runs.
+// TicketRepair describes how a repair puts a run back into the index of tickets. A ticket is a run's request for a slot of a limit, and a
+// limit uses that index to find the runs that hold or wait for its slots.
 type TicketRepair struct {
 	Commits        bool     // the repair commits the run, which indexes its tickets again
 	NeedsResume    bool     // the tickets are not restored until an operator resumes the run, because it has dead letters
 	LimitsToRepair []string // the limits that may have reassigned this run's slots while its tickets were missing from the index
 }
 
-// RepairVerdict decides whether to restore a run's tickets. indexed is the field "tickets" of its document. wasRepaired means that the run
-// was damaged until now. Such a run is committed even if its tickets are still indexed, because a limit that has just found the run damaged
-// may be about to remove them from the index.
+// RepairVerdict decides whether to restore a run's tickets. indexed is the field "tickets" of the run's document. wasRepaired means that
+// the run was damaged until now. Such a run needs a commit even if its tickets are still indexed. Otherwise a limit that has just found the
+// run damaged could remove the tickets from the index after the repair.
 func RepairVerdict(run *mongostore.Inspection, indexed bson.RawValue, wasRepaired bool) (repair TicketRepair) {
 	state := runformat.Parse(run.Data)
 	isStored := func(name string) bool { return !rawbson.IsMissing(rawbson.Field(indexed, name)) }
@@ -179,12 +183,12 @@ type Control interface {
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.
 	RetryNow(ctx context.Context, id string) error
-	// Preview checks a repair as Repair does, and writes nothing. If the error can be avoided by adding calls to Repair.Except, Preview
-	// returns the sections too, so that an operator can choose those calls.
+	// Preview makes the same checks as Repair, but writes nothing. If a check fails, and adding calls to Repair.Except would avoid the
+	// error, Preview returns Preview.Sections along with the error. An operator can then choose those calls from the sections.
 	Preview(ctx context.Context, repair Repair) (Preview, error)
 	// Repair rewinds a run or resolves a step. It returns a Refusal if token is neither empty nor the current Preview.Token.
 	Repair(ctx context.Context, repair Repair, token string) error
-	// Backdate makes a run's stored signals with the given name count as sent at the given time, unless they were sent earlier.
+	// Backdate sets the send time of a run's stored signals with the given name to at. It skips the signals that were sent before at.
 	Backdate(ctx context.Context, id, name string, at time.Time) error
 	// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot.
 	CheckSnapshot(id string, snapshot []byte) error

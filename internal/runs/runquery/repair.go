@@ -16,7 +16,7 @@ type Repair struct {
 	Failure   error
 }
 
-// NewFailure returns the Repair.Failure for the text and the flow.Code that an operator has typed. It is nil if both are empty.
+// NewFailure returns the Repair.Failure for the text and the flow.Code that an operator has typed. It returns nil if both are empty.
 func NewFailure(text string, code error) error {
 	switch hasCode := code.Error() != ""; {
 	case hasCode && text != "":
@@ -29,15 +29,15 @@ func NewFailure(text string, code error) error {
 	return nil
 }
 
-// Preview describes a Repair to an operator. The command and the monitor show the same texts.
+// Preview describes the effects of a Repair to an operator. The mongostore CLI and the web monitor show the same texts.
 type Preview struct {
 	Sections []Section `json:"sections,omitempty"`
 	Notes    []string  `json:"notes,omitempty"`
 	IsRepeat bool      `json:"-"` // the repair has been made already
-	Token    string    `json:"-"` // identifies the previewed effect, for Control.Repair
+	Token    string    `json:"-"` // a hash of the previewed effects; Control.Repair refuses if they have changed since
 }
 
-// Section lists the calls that a repair affects in one way.
+// Section lists the calls on which a repair has the same effect, such as the steps that will run again. Title names that effect.
 type Section struct {
 	Title string        `json:"title"`
 	Calls []PreviewCall `json:"calls"`
@@ -50,11 +50,11 @@ type PreviewCall struct {
 	MayExcept bool     `json:"-"` // an operator may add Name to Repair.Except
 }
 
-// UncheckedJSONWarning applies to every value that an operator types.
+// UncheckedJSONWarning is the warning for an operator who types a JSON value for a run, such as the result of a step.
 const UncheckedJSONWarning = "The JSON is not checked against the workflow's type, and is stored unencrypted. " +
 	"A wrong type blocks the run. With flow.Options.Strict, so does a misspelt or unknown member."
 
-// Refusal says why a run's state forbids a repair, and what to do instead. Nothing was changed.
+// Refusal is the error for a repair that the run's state forbids. It says why, and what to do instead. The run is unchanged.
 type Refusal string
 
 func (r Refusal) Error() string { return "flow: " + string(r) }

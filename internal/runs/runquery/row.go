@@ -30,7 +30,8 @@ type Field struct {
 	Version   int64    // the version that the run has after the commit that stores this field
 }
 
-// Failure says why a run is retrying: a bug blocks it, or a step keeps failing. If several steps fail, it names the one failing longest.
+// Failure says why a run is retrying: a bug blocks the run, or a step keeps failing. If several steps are failing, Failure describes the
+// one that has been failing longest.
 type Failure struct {
 	runformat.Failing
 	Attempts int // the number of failed attempts, or 0 if an earlier release made them and the number is unknown
@@ -127,9 +128,9 @@ func decodeStrings(v bson.RawValue) (texts []string) {
 // decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating the
 // field, so it may name a step that has since succeeded.
 //
-// The field is therefore trusted only if it has the run's current version, or if the run is RUNNING. In all other cases, only a RETRYING
-// run has a failure. If the field is missing or describes another kind of failure, the failure is assumed to have begun at the run's last
-// commit.
+// decodeFailure therefore trusts the field only if it has the run's current version, or if the run is RUNNING. In all other cases, only a
+// RETRYING run has a failure. If such a run lacks the field, decodeFailure assumes that the failure began at the run's last commit. It
+// assumes the same if the field and the run disagree on whether the run is blocked.
 func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
 	get := func(name string) bson.RawValue { return rawbson.Field(stored, name) }
 	version, isStored := rawbson.WholeNumber(get("version"))

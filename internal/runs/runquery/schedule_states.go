@@ -33,8 +33,8 @@ type CheckedSchedule struct {
 	Schedule
 	State     string
 	IsProblem bool // the schedule starts no runs, and needs an operator's attention
-	// WaitsFor is the ID of the run that was still unfinished at the latest scheduled time, so that the option SkipOverlap skipped or delayed
-	// the new run. It is empty if there was no such overlap. The run that it names may have finished since.
+	// WaitsFor is the ID of the run that was still unfinished at the latest scheduled time, and so made the option SkipOverlap skip or
+	// delay the new run. That run may have finished since. WaitsFor is empty if there was no such overlap.
 	WaitsFor string
 }
 
@@ -47,7 +47,8 @@ func (q *Queue) CheckSchedules(ctx context.Context, now time.Time) ([]CheckedSch
 	return q.checkSchedules(ctx, now, schedules)
 }
 
-// checkSchedules reads up to two runs per schedule, to see if one holds it up.
+// checkSchedules determines the state of each schedule. It reads up to two runs per schedule, to find out whether the schedule is waiting
+// for an unfinished run.
 func (q *Queue) checkSchedules(ctx context.Context, now time.Time, schedules []Schedule) (all []CheckedSchedule, _ error) {
 	var ids []string
 	for _, s := range schedules {
@@ -68,8 +69,8 @@ func (q *Queue) checkSchedules(ctx context.Context, now time.Time, schedules []S
 	}
 	for _, s := range schedules {
 		c := CheckedSchedule{Schedule: s, WaitsFor: s.awaitedRunID}
-		// The schedule waits for lastUnskippedRunID only if the latest scheduled time was skipped, and so has no run. That must be checked,
-		// because lastUnskippedRunID stays set after a deploy removes the option SkipOverlap.
+		// The schedule waits for lastUnskippedRunID only if the latest scheduled time was skipped, which means that no run exists for that
+		// time. lastUnskippedRunID alone does not prove a skip, because it stays set after a deploy removes the option SkipOverlap.
 		if _, hasLastRun := runs[s.lastScheduledRunID()]; c.WaitsFor == "" && !hasLastRun {
 			c.WaitsFor = s.lastUnskippedRunID
 		}

@@ -26,7 +26,7 @@ type Schedule struct {
 	Next time.Time          // the next scheduled time, or zero if none is stored or the schedule is stopped
 
 	awaitedRunID       string // the ID of the previous run, while the schedule waits for it to finish
-	lastUnskippedRunID string // the ID of the latest run that the option SkipOverlap did not skip; empty unless it was scheduled before Last
+	lastUnskippedRunID string // the ID of the latest run that the option SkipOverlap did not skip; may be empty if no later one was skipped
 }
 
 // IsStopped reports whether the schedule was cancelled or terminated.
@@ -41,10 +41,11 @@ func (q *Queue) Schedules(ctx context.Context) ([]Schedule, error) {
 	return q.findSchedules(ctx, names)
 }
 
-// CountStoppedSchedules counts the schedules of Workflow.Schedule that were cancelled or terminated. For each other one, it reads only
-// an index key.
+// CountStoppedSchedules counts the schedules of Workflow.Schedule that were cancelled or terminated. It reads no document of the other
+// schedules, only their index keys.
 func (q *Queue) CountStoppedSchedules(ctx context.Context) (count int, _ error) {
-	// A schedule's ID is also its workflow name. With only one of these conditions, the query would find failed runs like "schedule a call".
+	// The ID of a schedule's internal run equals its workflow name, so the filter requires the prefix in both. Otherwise the query would
+	// also find ordinary failed runs whose ID or workflow name has the prefix, such as "schedule a call".
 	const afterAllNames = "schedule!" // "!" sorts right after the space in SchedulePrefix
 	hasPrefix := bson.D{{Key: "$gte", Value: runformat.SchedulePrefix}, {Key: "$lt", Value: afterAllNames}}
 	filter := bson.D{
@@ -70,7 +71,8 @@ func (q *Queue) CountStoppedSchedules(ctx context.Context) (count int, _ error) 
 	return count, err
 }
 
-// ScheduleIDs returns those of the run IDs that belong to schedules. It reads only the runs that are named like one.
+// ScheduleIDs returns the run IDs that belong to the internal runs of schedules. It reads only the runs whose IDs begin with
+// runformat.SchedulePrefix.
 func (q *Queue) ScheduleIDs(ctx context.Context, runIDs []string) (ids []string, _ error) {
 	schedules, err := q.findSchedules(ctx, runIDs)
 	for _, s := range schedules {
@@ -90,7 +92,7 @@ func (q *Queue) findSchedules(ctx context.Context, workflows []string) (all []Sc
 	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: scheduleProjection, Sort: document.OnlyID})
 	for _, doc := range docs {
 		s, ok := decodeSchedule(q.decodeRow(doc), doc)
-		if ok && s.Err != nil { // this may be a workflow that is named like a schedule; a real schedule has only one run of its name
+		if ok && s.Err != nil { // the damaged run may belong to an ordinary workflow; it is no schedule if its workflow has a second run
 			n, err := q.countRuns(ctx, rawbson.Op("definition_id", s.ID), 2)
 			if err != nil {
 				return nil, err
@@ -131,7 +133,7 @@ func decodeSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 	return s, true
 }
 
-// decodeState decodes the snapshot in doc. If that fails, it makes sure that s.Err is set.
+// decodeState decodes the snapshot in doc. If that fails, isWhole is false, and decodeState sets s.Err unless it is already set.
 func (s *Schedule) decodeState(doc bson.Raw) (state runformat.State, isWhole bool) {
 	err := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &state)
 	if s.Err == nil && err != nil {
@@ -150,8 +152,8 @@ func ScheduledTime(schedule, id string) (at time.Time, ok bool) {
 // LatestRuns returns up to limit runs that a schedule has started, latest first.
 func (q *Queue) LatestRuns(ctx context.Context, schedule string, limit int) (latest []Row, _ error) {
 	prefix := schedule + "@"
-	// A child's ID begins with its parent's, so the range of IDs includes children. If a batch ends on a child, the next query jumps to its
-	// parent. Otherwise one run with thousands of children would fill every batch.
+	// A child's ID begins with its parent's ID, so the range of IDs includes children. If a batch ends on a child, the next query skips the
+	// remaining children and begins at their parent. Otherwise one run with thousands of children would fill every batch.
 	bound := bson.E{Key: "$lt", Value: prefix + ":"} // ":" sorts right after "9", so every timestamp is below this bound
 	for range limit + 1 {
 		filter := rawbson.Op("_id", bson.D{{Key: "$gte", Value: prefix + "0"}, bound})

@@ -19,8 +19,8 @@ import (
 func (s Schedule) IsEditable() bool { return strings.HasPrefix(s.ID, runformat.CronPrefix) }
 
 // CheckEditableSchedules returns a page of the schedules of cron.Register with their states, sorted by ID. It examines up to limit runs
-// whose IDs have the prefix of such schedules, and omits the deleted and cancelled schedules. after is empty for the first page, and
-// otherwise the result next of the previous page. next is empty on the last page.
+// whose IDs begin with runformat.CronPrefix, and omits the deleted and cancelled schedules. Pass an empty after for the first page, and the
+// returned next for the following page. next is empty on the last page.
 func (q *Queue) CheckEditableSchedules(
 	ctx context.Context, now time.Time, after string, limit int,
 ) (_ []CheckedSchedule, next string, _ error) {
@@ -32,7 +32,8 @@ func (q *Queue) CheckEditableSchedules(
 	return checked, next, err
 }
 
-// HasEditableSchedules reports whether an unfinished run has the ID of a schedule of cron.Register.
+// HasEditableSchedules reports whether the queue may have a schedule of cron.Register. It examines only the first unfinished run whose ID
+// begins with runformat.CronPrefix, and also returns true if there is a second such run.
 func (q *Queue) HasEditableSchedules(ctx context.Context) (bool, error) {
 	schedules, next, err := q.findEditableSchedules(ctx, "", 1)
 	return len(schedules) > 0 || next != "", err

@@ -9,17 +9,18 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// SignalGroup describes the unread signals of a run that have one name.
+// SignalGroup describes the unread signals of a run that share a name.
 type SignalGroup struct {
 	Name  string
 	Count int
 	Token string // changes when another signal with this name arrives; for Signals.Discard
 }
 
-// SignalGroups are ordered by their oldest signals. They omit the requests of flow.Engine.Ask, which cannot be discarded.
+// SignalGroups holds one group for each name, in the order of each group's oldest signal. It omits the requests of flow.Engine.Ask, which
+// cannot be discarded.
 type SignalGroups []SignalGroup
 
-// GroupSignals groups unread, which are signals of run.
+// GroupSignals groups the given unread signals of a run by name.
 func GroupSignals(run *runformat.State, unread []runformat.Signal) (groups SignalGroups) {
 	indexByName := map[string]int{}
 	for _, s := range unread {
@@ -32,7 +33,7 @@ func GroupSignals(run *runformat.State, unread []runformat.Signal) (groups Signa
 		}
 		group := &groups[indexByName[s.Name]]
 		group.Count++
-		group.Token = fmt.Sprint(run.Generation.Hex(), "-", s.Number) // a new run with the same ID can repeat the number
+		group.Token = fmt.Sprint(run.Generation.Hex(), "-", s.Number) // a new run with the same ID can reuse s.Number
 	}
 	return groups
 }
@@ -47,7 +48,8 @@ func (groups SignalGroups) Find(name string) SignalGroup {
 
 // Signals lets the mongostore CLI and the web monitor preview flow.Engine.DiscardSignals.
 type Signals interface {
-	// ReadUnread returns a run's unread signals. Unlike the run's snapshot, it omits those that the run has read since its last commit.
+	// ReadUnread returns a run's unread signals. It omits the signals that the run has read since its last commit, although the run's
+	// snapshot still lists them.
 	ReadUnread(ctx context.Context, id string) (SignalGroups, error)
 	// Discard is like flow.Engine.DiscardSignals, and reports whether the run had such a signal. It returns a Refusal if token is neither
 	// empty nor the current SignalGroup.Token.

@@ -41,7 +41,7 @@ const (
 // Count describes the runs of one workflow that finished with one status in one period.
 type Count struct {
 	Start    int64   `bson:"start"`    // the start of the period, in Unix seconds
-	Workflow string  `bson:"workflow"` // empty if this Count combines the workflows that got no Count of their own because of maxTallyEntries
+	Workflow string  `bson:"workflow"` // empty in a Count that combines all further workflows once the tally has maxTallyEntries
 	Status   string  `bson:"status"`
 	Runs     int64   `bson:"runs"`
 	Timed    int64   `bson:"timed"`       // the number of runs whose start time, and therefore duration, is known
@@ -67,8 +67,9 @@ func DayStart(now time.Time) time.Time { return now.Truncate(CoarseStep).Add(-23
 // HourStart returns the start of the last 12 periods of FineStep, including the current one. At 14:22, that is 13:25.
 func HourStart(now time.Time) time.Time { return now.Truncate(FineStep).Add(-11 * FineStep) }
 
-// readTally returns the stored counts of finished runs. If their document is missing or damaged, or its Until is before DayStart or over an
-// hour in the future, it returns no counts and an Until just before DayStart, so that the day's runs are counted again.
+// readTally returns the stored counts of finished runs. The tally is unusable if its document is missing or damaged, or if its Until is
+// before DayStart or over an hour in the future. readTally then returns no counts and an Until just before DayStart, so that the day's runs
+// are counted again.
 func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTally, _ error) {
 	ctx, cancel := q.storeInternals.WithOpTimeout(mongox.WithoutSession(ctx))
 	defer cancel()
@@ -86,10 +87,11 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTal
 	return t, nil
 }
 
-// UpdateTally adds the runs that have finished since the last update to the stored counts. It reads each run once, and writes nothing if
-// there is none. If another process updates the counts at the same time, UpdateTally leaves the work to that process.
+// UpdateTally adds the runs that have finished since the last update to the stored counts. It reads each run once, and writes nothing if no
+// run has finished. If another process updates the counts at the same time, UpdateTally leaves the work to that process.
 //
-// It counts stored runs, because counters in memory would lose runs in a crash, or count them twice.
+// UpdateTally counts the runs in the database. If each engine instead counted in memory the runs that it finishes, a crash could lose runs
+// or count them twice.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
 	end := document.Seconds(now.Add(-minAgeToTally))
@@ -158,7 +160,7 @@ func (q *Queue) countFinished(ctx context.Context, after, until float64) (counts
 	}))
 	for _, doc := range docs {
 		var c Count
-		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // skip a group that does not decode: its runs are damaged
+		if bson.Unmarshal(doc, &c) == nil && doc.Lookup("_id").Unmarshal(&c) == nil { // otherwise the group's runs are damaged
 			counts = append(counts, c)
 		}
 	}
@@ -199,7 +201,8 @@ type Finished struct {
 	GapFrom, GapUntil time.Time
 }
 
-// ReadFinished returns the stored counts of finished runs. It adds in the runs that no engine has counted yet, up to the latest maxRuns.
+// ReadFinished returns the stored counts of finished runs, plus the runs that no engine has added to the tally yet. If there are more than
+// maxRuns of those, it counts only the latest maxRuns, and reports the rest as a gap.
 func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f Finished, _ error) {
 	t, err := q.readTally(ctx, now)
 	if err != nil {
