@@ -154,7 +154,7 @@ linters:
         - name: error-return
         - name: error-strings
         - name: file-length-limit
-          arguments: [{max: 500, skipComments: true, skipBlankLines: true}]
+          arguments: [{max: 1000, skipComments: true, skipBlankLines: true}]
         - name: increment-decrement
         - name: indent-error-flow
         - name: range

@@ -4,6 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -228,4 +234,138 @@ const writeTimeoutWhenStopping = time.Second
 // even a late outcome keeps the next activation from repeating the step. Config.OpTimeout still limits each database command.
 func (a *activation) WriteContext() (context.Context, context.CancelFunc) {
 	return wait.DetachWithGrace(a.ctx, writeTimeoutWhenStopping+a.extraWriteTime)
+}
+
+// loadRun sets the activation's event and its initial run.
+func (a *activation) loadRun(event mongostore.OutboxEntry) error {
+	a.event, a.initial = event, new(run)
+	v := &a.view
+	var isHandedOver bool
+	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
+		v.readAt, v.readAtSystemTime = a.now(), time.Now()
+		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // read from the database: the copy that Store.Update caches may predate a Cancel
+	}
+	if a.initial.isAtFirstWakeEvent() { // this engine has held the lease since the run first became due, so no checkpoint can exist yet
+		a.history = &runlog.History{ID: a.initial.generationID()}
+	}
+	return nil
+}
+
+// isAtFirstWakeEvent reports whether r's latest commit emitted r's first wake event, either by creating r or by admitting its ticket.
+func (r *run) isAtFirstWakeEvent() bool {
+	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
+}
+
+// loadState reads the checkpoints and restores the state of the calls. It reads them even if event.Attempt is 1, because earlier releases
+// reset that count during a shutdown. Steps may thus already have checkpoints, and would be repeated without the read.
+func (a *activation) loadState() (err error) {
+	if a.history == nil {
+		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {
+			return err
+		}
+	}
+	if isNew := a.initial.isAtFirstWakeEvent() && a.clean.beganClean && a.history.Count() == 0; !isNew {
+		a.view.wasReadBeforeCheckpoints = true
+	}
+	a.restoreStateFromRun()
+	return nil
+}
+
+func (a *activation) restoreStateFromRun() {
+	a.labels = maps.Clone(a.initial.Labels)
+	a.calls.restore(a.initial.Calls, a.history)
+	a.position.restore(a.calls.byName)
+	a.attempts = attemptLog{activation: a, failed: a.initial.FailedAttempts}
+	a.stream = a.streams.NewWriter(a, a.generationID(), a.initial.Stream, a.beganAt, a.clean.beganClean)
+}
+
+// execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
+func (a *activation) execute() outcome {
+	if err := cmp.Or(a.dryRuns.strictBug, a.checkRegistrations(), a.checkOpenActions()); err != nil {
+		a.Fail(err)
+		return outcome{}
+	}
+	if a.initial.IsUndoing() {
+		return a.runRootBranch((*Context).undoActions)
+	}
+	o := a.runRootBranch(func(root *Context) outcome {
+		root.log.setMode(a.logModeAtStart())
+		result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
+		root.log.writeUndecided()
+		root.checkVersionOnFirstCall()
+		hasSucceeded := err == nil || asContinueAsNew(err) != nil
+		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })
+		return root.newOutcome(result, err)
+	})
+	if !o.returned || !a.history.HasActions() || a.dryRuns.isStrictCheck {
+		return o
+	}
+	return a.runRootBranch(func(root *Context) outcome { return root.resolveOpenActions(o) })
+}
+
+// runRootBranch calls fn in a new goroutine, and waits until it has returned or stopped.
+func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
+	root := &Context{activation: a, branchState: branchState{cancelGuard: newCancelGuard(a.clean.beganClean, a.initial.InheritedCancel)}}
+	var wg sync.WaitGroup
+	var returned bool
+	wg.Go(func() {
+		wait.GrowStack()
+		returned = root.runBranch(func() { o = fn(root) })
+	})
+	wg.Wait()
+	o.returned = returned
+	return o
+}
+
+// checkRegistrations returns a bug if this engine has not registered the run's workflow, or an action that may still need undoing. Such an
+// engine must not call the workflow function, because its code does not know of that action's effect and could not undo it.
+func (a *activation) checkRegistrations() error {
+	if a.workflowsByName[a.initial.DefinitionID] == nil && !a.initial.IsUndoing() {
+		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}
+	}
+	for _, action := range a.actions() {
+		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
+			const format = "action %q of step %q is not registered in this engine; if it was renamed, register it under both names"
+			return &bugError{fmt.Sprintf(format, action.Action, action.Step), true}
+		}
+	}
+	return nil
+}
+
+const goexitMessage = "the workflow called runtime.Goexit"
+
+// unwindingCause describes the panic or Goexit that is unwinding the caller's stack, or returns "" if there is none. It cannot use recover,
+// which works only when a deferred function calls it directly, so it inspects the stack.
+func unwindingCause() string {
+	var pcs [64]uintptr
+	stack := pcs[:runtime.Callers(2, pcs[:])]
+	for i, pc := range stack {
+		switch callerName(pc) {
+		case "runtime.Goexit":
+			return goexitMessage
+		case "runtime.gopanic":
+			return "panic at " + firstSiteOutsideRuntime(slices.Clone(stack[i:]))
+		}
+	}
+	return ""
+}
+
+// callerNames caches callerName, because every call of a workflow inspects its stack.
+var callerNames sync.Map
+
+func callerName(returnAddress uintptr) string {
+	name, ok := callerNames.Load(returnAddress)
+	if !ok {
+		name = runtime.FuncForPC(returnAddress - 1).Name()
+		callerNames.Store(returnAddress, name)
+	}
+	return name.(string)
+}
+
+func firstSiteOutsideRuntime(stack []uintptr) string {
+	for frames := runtime.CallersFrames(stack); ; {
+		if frame, more := frames.Next(); !more || !strings.HasPrefix(frame.Function, "runtime.") {
+			return fmt.Sprintf("%s:%d", filepath.Base(frame.File), frame.Line)
+		}
+	}
 }

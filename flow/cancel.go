@@ -2,8 +2,12 @@ package flow
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/execstore/mongostore/internal/base/wait"
@@ -112,4 +116,260 @@ func withoutRepeatedCancel(message string) string {
 		kept, seen[line], isReported = append(kept, line), true, isReported || isCancel
 	}
 	return strings.Join(kept, "\n")
+}
+
+// This section words the errors of a cancelled run that cannot reach its stored results, which its function may have to undo. The cause is a
+// rewind if all those results are its exceptions, and otherwise a deploy.
+
+const terminateByHand = "If the run has effects that need undoing, undo them by hand. Then terminate the run."
+
+// keptCallsAhead returns the checkpoints that the dry run d has missed, oldest first, if all of them are unreached exceptions of a rewind.
+// Otherwise it returns nil. d must have guessed nothing.
+func (a *activation) keptCallsAhead(d dryRun) []string {
+	ahead := slices.DeleteFunc(slices.Collect(maps.Keys(a.history.All())), d.reached.has)
+	isExcepted := a.initial.unreachedExceptions()
+	if slices.ContainsFunc(ahead, func(name string) bool { return !isExcepted[a.initial.currentCall(name)] }) {
+		return nil
+	}
+	slices.SortFunc(ahead, a.compareAge)
+	return ahead
+}
+
+// rewindBug returns the error for a cancelled run that cannot get past obstacle, or nil unless a rewind is the cause.
+// causes.ParseDifference reads the error.
+func (a *activation) rewindBug(obstacle, remedy string) (bug error) {
+	a.locked(func() {
+		ahead := a.dryRuns.keptCallsAhead
+		if i := slices.IndexFunc(ahead, func(name string) bool { return !a.position.usedNames[name] }); i >= 0 {
+			bug = bugf("the run is cancelled, but the rewind to %q has put %q ahead of the kept call %q\n%s",
+				a.initial.CurrentRewind().From, obstacle, ahead[i], remedy)
+		}
+	})
+	return bug
+}
+
+// waitAheadBug returns the error for a wait that precedes stored results. Its signal may never come, so an operator must notice the run.
+func (a *activation) waitAheadBug(w waitCall) error {
+	const remedy = "If the run may execute its steps up to that call, send the signal that it waits for. " +
+		"Otherwise undo its effects by hand, and terminate it."
+	if bug := a.rewindBug(w.name, remedy); bug != nil {
+		return bug
+	}
+	if w.sources != nil {
+		return bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name)
+	}
+	return bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; "+
+		"send the signal or remove the wait", w.signalSource.signalName)
+}
+
+// childAheadBug returns the error for a cancelled child whose Wait precedes stored results.
+func (a *activation) childAheadBug(id string) error {
+	if bug := a.rewindBug(runformat.ChildKind.Call(id), terminateByHand); bug != nil {
+		return bug
+	}
+	return bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", id)
+}
+
+// paymentAheadBug returns the error for a payment that the run would begin only in search of stored results. It asks for a check, because a
+// crash during a first attempt leaves no record.
+func (a *activation) paymentAheadBug(s *step) error {
+	if bug := a.rewindBug(s.checkpointName, terminateByHand+" Check too that no crashed process has made the payment."); bug != nil {
+		return bug
+	}
+	return bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
+		"check that no crashed process has made the payment, and then restore those calls or terminate the run", s.name)
+}
+
+// cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. If the run was clean when
+// the activation began, a cancellation may skip the next step. Otherwise that step must be attempted; see cancelGuard.
+//
+// The run stores whether it is clean. A run that waits in Sleep is clean, and a run whose process has crashed is not.
+type cleanState struct {
+	beganClean bool // the run was clean when the activation began; constant once the run is loaded
+
+	mu                    *sync.Mutex // points to activation.stateMu, which guards the fields below
+	unresolvedAttempts    int         // attempts of this activation that have begun and have no recorded outcome
+	mayHaveCrashedAttempt bool        // a branch stopped before a step that another process may have begun
+}
+
+func (s *cleanState) addUnresolvedAttempts(n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unresolvedAttempts += n
+}
+
+func (s *cleanState) notePossibleCrashedAttemptLocked() { s.mayHaveCrashedAttempt = true }
+
+// endsCleanLocked reports whether the final commit may mark the run as clean. An activation that has failed cannot make the run
+// clean, because it may not have reached the step that a crashed process had begun.
+func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
+	return s.unresolvedAttempts == 0 && !s.mayHaveCrashedAttempt && (s.beganClean || !hasFailed)
+}
+
+// isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds the Version at
+// which the run was last marked clean. A boolean would not work, because earlier releases would execute steps without clearing it. Their
+// commits do raise Version, which invalidates the mark.
+func (r *run) isClean() bool {
+	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
+		!r.IsQueuedInDoubt()
+}
+
+// hasInterruptedRetry reports whether the run waits to retry a step that has an attempt without a stored outcome. Only a step with
+// MayRepeatAfterCrash suspends a run in that state.
+func (r *run) hasInterruptedRetry() bool {
+	return r.hasPendingCall(func(_ string, call callState) bool { return call.Interrupted })
+}
+
+// setCleanVersion records in r whether the run is clean after its next commit. Only a RUNNING or blocked run needs that record. An outdated
+// CleanVersion is not reset to 0: that would omit the field from the JSON, which makes the commit decode the whole run again.
+func (r *run) setCleanVersion(isClean bool) {
+	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
+		r.CleanVersion = r.Version + 1
+	}
+}
+
+// interruptions cancels the ctx of running steps that have StepOptions.Interruptible, once their run is cancelled or has ended.
+type interruptions struct {
+	mu              *sync.Mutex                          // points to activation.stateMu, which guards the other fields
+	cancelByAttempt map[*attempt]context.CancelCauseFunc // the function that ends the ctx of each attempt in progress
+	interruptCause  error                                // why attempts are interrupted: ErrCancelled, ErrRunEnded, or nil if they are not
+}
+
+func (s *step) isInterruptible() bool { return s.Interruptible && !s.IgnoreCancel }
+
+// isInterruptibleByCancel reports whether a cancellation ends the ctx of the step's next attempt. A cancelled run still attempts a step
+// that a crashed process may have begun. That attempt begins with a cancelled ctx, but the step can still return an existing result.
+func (c *Context) isInterruptibleByCancel(s *step) bool {
+	if !s.isInterruptible() || c.sawCancel {
+		return false
+	}
+	r := c.activation.view.latest()
+	if c.mustCancel(r, s.checkpointName) {
+		c.activation.interruptions.interruptAttempts(ErrCancelled)
+		return true
+	}
+	return !r.Cancel
+}
+
+// registerAttempt returns the ctx for an attempt. end must be called when the attempt has returned.
+func (i *interruptions) registerAttempt(ctx context.Context, t *attempt) (_ context.Context, end func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	i.mu.Lock()
+	i.cancelByAttempt = withKey(i.cancelByAttempt, t, cancel)
+	i.mu.Unlock()
+	i.interruptAttempts(nil)
+	return ctx, func() {
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		delete(i.cancelByAttempt, t)
+		t.wasInterrupted = errors.Is(context.Cause(ctx), ErrCancelled)
+		cancel(nil)
+	}
+}
+
+// interruptAttempts records cause unless it is nil. ErrRunEnded interrupts all attempts, and ErrCancelled only those with isCancellable.
+func (i *interruptions) interruptAttempts(cause error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if cause != nil && !i.hasRunEndedLocked() {
+		i.interruptCause = cause
+	}
+	for t, cancel := range i.cancelByAttempt {
+		if i.hasRunEndedLocked() || i.interruptCause != nil && t.isCancellable {
+			cancel(ErrCancelled)
+		}
+	}
+}
+
+func (i *interruptions) hasRunEndedLocked() bool {
+	return errors.Is(i.interruptCause, runlog.ErrRunEnded)
+}
+
+// recordInterruption handles an attempt that returned an error after it was interrupted. The attempt does not count as a failure, so it
+// cannot fail the step. Instead, the loop in retryUntilStored cancels the step in its next iteration.
+func (c *Context) recordInterruption(s *step) {
+	var hasEnded bool
+	if c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() }); hasEnded {
+		c.stopIf(runlog.ErrRunEnded)
+	}
+	s.state.Interrupted = false
+	c.cancelGuard.attemptFailed()
+}
+
+// This section turns StartOptions.Timeout into a cancellation.
+
+// startDeadline sets the run's deadline to from plus its timeout, unless it has a deadline already.
+func (r *run) startDeadline(from time.Time) {
+	if r.Timeout > 0 && r.Deadline.IsZero() {
+		r.Deadline = roundUpForTimer(from.Add(r.Timeout))
+	}
+}
+
+// pendingDeadline returns when the run times out, or zero if it has no deadline, is cancelled or is undoing. An attached child enforces its
+// parent's deadline too. The parent would need a free worker to cancel the child, and its children may be occupying all workers.
+func (r *run) pendingDeadline() time.Time {
+	if r.Cancel || r.IsUndoing() {
+		return time.Time{}
+	}
+	return wait.EarlierDeadline(r.Deadline, r.Parent.Deadline)
+}
+
+func (r *run) isPastDeadline(now time.Time) bool {
+	deadline := r.pendingDeadline()
+	return !deadline.IsZero() && !now.Before(deadline)
+}
+
+func (r *run) markTimedOut() {
+	r.markCancelled(r.pendingDeadline(), "")
+	r.TimedOut = true
+}
+
+// clearCancellation clears the cancellation of a run that continues. It removes an expired deadline, which would cancel the run again.
+func (r *run) clearCancellation() {
+	if r.TimedOut {
+		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}
+	}
+	r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
+}
+
+// pendingDelayAndDeadline returns Pending entries for the run's start time and its deadline, if those still apply.
+func (r *run) pendingDelayAndDeadline() (pending []Pending) {
+	since := r.generations()[0].Timestamp()
+	if r.isDelayed() {
+		pending = append(pending, Pending{Name: runformat.StartCall, Since: since, Until: r.StartAt})
+	}
+	if deadline := r.pendingDeadline(); !deadline.IsZero() {
+		pending = append(pending, Pending{Name: runformat.DeadlineCall, Since: since, Until: deadline})
+	}
+	return pending
+}
+
+// enforceDeadlineAndCancel cancels the run if its deadline has passed, and passes any cancellation on to its children. It returns r or a
+// newer version. The timeout is committed before any call sees it, or else an engine with a slower clock could replay the run as if it had
+// not timed out.
+func (a *activation) enforceDeadlineAndCancel(r *run) (*run, error) {
+	if !r.pendingDeadline().IsZero() && r.isPastDeadline(a.now()) {
+		if err := a.commitTimeout(a.now()); err != nil {
+			return nil, err
+		}
+		r = a.view.latest()
+	}
+	return r, a.children.passOnCancellation(r)
+}
+
+func (a *activation) commitTimeout(now time.Time) error {
+	err := a.view.commitIf(func(r *run) bool {
+		if !r.isPastDeadline(now) {
+			return false
+		}
+		r.markTimedOut()
+		r.Parent.Cancelled = !r.Parent.Deadline.IsZero() && !now.Before(r.Parent.Deadline)
+		r.Wakeups++ // forces another activation, because a branch that has already stopped at a wait must also see the cancellation
+		return true
+	})
+	if err == nil && a.view.latest().Cancel {
+		a.interruptions.interruptAttempts(ErrCancelled)
+		a.branches.wakeParked()
+	}
+	return err
 }

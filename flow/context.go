@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -332,4 +333,183 @@ func missingResultBug[T any](cp *checkpoint) error {
 	return bugf("the checkpoint %s cannot be decoded into %v: no value is stored\n"+
 		"If a deploy has turned Do into Step, give the Step a new name, and make the Do instead whenever %s is true.",
 		cp.Name, reflect.TypeFor[T](), hasCallExpression(runformat.StepCall(call.Name, 0)))
+}
+
+// callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each
+// commit stores it in run.Calls. All its maps are keyed by the name of the call.
+type callTable struct {
+	mu                  *sync.Mutex // points to activation.stateMu, which guards the other fields
+	byName              map[string]callState
+	seenRetryRequests   map[string]int64     // run.RetryRequests as each step last saw it; Resume raises that count to end backoffs
+	nextGenerationCalls map[string]callState // the initial run.Calls after ContinueAsNew; empty except in a schedule's own run
+	schedulePosition    schedulePosition     // the position whose time zone the final commit stores; zero except in a schedule's own run
+	cancelReceiver      string               // the first call of this replay that returned ErrCancelled
+	lastSeq             int                  // the highest sequence number that a checkpoint has or will have
+	hasNewCheckpoint    bool                 // this activation has completed at least one call
+}
+
+// restore copies the stored calls that still have no checkpoint. A call is not marked as pending until the replay reaches it again.
+func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
+	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
+	for name, call := range stored {
+		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // omit a Select's signals: its replay adds them again
+			t.byName[name] = call
+		}
+	}
+}
+
+// stateOrNew returns the state of a call, and whether no replay has reached the call before.
+func (t *callTable) stateOrNew(name string, now func() time.Time) (call callState, isNew bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	call, ok := t.byName[name]
+	if !ok {
+		call.Since = now()
+	}
+	return call, !ok
+}
+
+// setPending records that a branch waits at the call, so that a suspended run is woken by the call's deadline or signal.
+func (t *callTable) setPending(name string, call callState) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	call.Pending = true
+	t.setLocked(name, call)
+}
+
+func (t *callTable) setLocked(name string, call callState) { t.byName[name] = call }
+
+func (t *callTable) removeLocked(name string) { delete(t.byName, name) }
+
+func (t *callTable) revertLocked(stored map[string]callState) { t.byName = maps.Clone(stored) }
+
+func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
+	t.nextGenerationCalls = calls
+}
+
+// noteCheckpointLocked records that the call of cp has finished. It raises lastSeq to cp.Seq, which can be higher if another process has
+// stored cp. Otherwise later checkpoints would get lower sequence numbers than cp, and a Rewind to cp would wrongly keep them.
+func (t *callTable) noteCheckpointLocked(cp *checkpoint) {
+	t.hasNewCheckpoint, t.lastSeq = true, max(t.lastSeq, cp.Seq)
+	t.removeLocked(cp.Name)
+}
+
+func (t *callTable) noteRetryRequestLocked(name string, request int64) {
+	t.seenRetryRequests = withKey(t.seenRetryRequests, name, request)
+}
+
+// reserveSeqs reserves n sequence numbers for checkpoints, and returns the last.
+func (t *callTable) reserveSeqs(n int) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastSeq += n
+	return t.lastSeq
+}
+
+// applyLocked writes the calls into r, with at most about 1 MiB of error texts. If Resume was called after a step last read the run,
+// applyLocked ends that step's backoff. Otherwise this commit would restore the backoff that Resume has ended.
+func (t *callTable) applyLocked(r, initial *run) {
+	r.Calls = make(map[string]callState, len(t.byName))
+	for name, call := range t.byName {
+		call.Error = shorten(call.Error, (1<<20)/len(t.byName))
+		r.Calls[name] = call
+	}
+	r.endBackoffs(func(name string) bool { return r.RetryRequests > max(initial.RetryRequests, t.seenRetryRequests[name]) })
+}
+
+// replayPosition tracks which of the stored calls a replay has reached. If the replay meets a new call before it has come as far as earlier
+// activations did, a deploy must have added that call. activation.stateMu guards the fields.
+type replayPosition struct {
+	activation             *activation
+	usedNames              map[string]bool
+	reachedCheckpointCount int             // the number of checkpoints whose calls the function has reached
+	unreachedBegunSteps    map[string]bool // the incomplete steps of earlier activations that this replay has yet to reach
+	callsWhereRunStopped   map[string]bool // the calls at which earlier activations stopped, except those that a deploy has inserted
+	hasBranches            bool
+}
+
+// restore sets the position at the start of a replay. calls holds the stored calls that have no checkpoint.
+func (p *replayPosition) restore(calls map[string]callState) {
+	p.usedNames = make(map[string]bool, p.activation.history.Count())
+	for name, call := range calls {
+		if hasAttempt(call) {
+			p.unreachedBegunSteps = withKey(p.unreachedBegunSteps, name, true)
+		}
+		if !call.Added {
+			p.callsWhereRunStopped = withKey(p.callsWhereRunStopped, name, true)
+		}
+	}
+}
+
+// markCallReached notes that the branch has reached a call. cp is its checkpoint or nil.
+func (c *Context) markCallReached(name string, cp *checkpoint) (isDuplicate bool) {
+	a, p := c.activation, &c.activation.position
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	isDuplicate, p.usedNames[name] = p.usedNames[name], true
+	p.hasBranches = p.hasBranches || len(c.path) > 0
+	if cp != nil && !isDuplicate {
+		p.reachedCheckpointCount++
+	}
+	a.dryRuns.noteReachedLocked(c, name, cp)
+	delete(p.unreachedBegunSteps, name)
+	return isDuplicate
+}
+
+func (p *replayPosition) countNewCheckpointLocked() { p.reachedCheckpointCount++ }
+
+// unreachedCount counts the checkpoints and the begun steps that the function has not reached.
+func (p *replayPosition) unreachedCount() int {
+	p.activation.stateMu.Lock()
+	defer p.activation.stateMu.Unlock()
+	return p.unreachedCountLocked()
+}
+
+func (p *replayPosition) unreachedCountLocked() int {
+	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
+}
+
+// hasAttempt reports whether a step without a checkpoint has a failed, a postponed or an interrupted attempt.
+func hasAttempt(call callState) bool {
+	return call.Attempts > 0 || call.Postponed > 0 || call.Interrupted
+}
+
+// mustFinishBeforeCancel reports whether a cancelled run must attempt the step again. That is the case if an attempt has no stored outcome,
+// and so may have had an effect, or if the step has IgnoreCancel and has failed.
+func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
+
+// markReachedCallsLocked records in ReachedAt how many checkpoints the run had when a replay last reached a call, plus one so that 0 means
+// unset. If a deploy makes the replay miss that call, a cancelled run may make a limited number of extra calls to reach it again. The
+// checkpoints that were added since ReachedAt count against that limit.
+func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
+	for name, call := range calls {
+		// Freeze ReachedAt once the run is cancelled. Otherwise each replay would restart the count, and could delay the cancellation forever.
+		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0
+		if p.usedNames[name] && (p.hasBranches || mustFinishBeforeCancel(call)) && !isFinal {
+			call.ReachedAt = p.activation.history.Count() + 1
+			calls[name] = call
+		}
+	}
+}
+
+// checkpointsSinceReached counts the checkpoints that were stored after a replay last reached the call. If the call has no ReachedAt, it
+// counts all checkpoints.
+func (p *replayPosition) checkpointsSinceReached(name string) int {
+	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
+}
+
+func (p *replayPosition) hasReachedAllStopsLocked() bool {
+	return len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, func(name string) bool { return p.usedNames[name] })
+}
+
+// markAddedCallsLocked sets Added on the new calls if the replay has not come as far as earlier activations did. A deploy must have
+// inserted such a call, so restore does not count it as a point at which the run had stopped.
+func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
+	if p.unreachedCountLocked() == 0 || p.hasReachedAllStopsLocked() {
+		return
+	}
+	for name, call := range calls {
+		call.Added = !p.callsWhereRunStopped[name]
+		calls[name] = call
+	}
 }

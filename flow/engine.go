@@ -17,7 +17,10 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/storage/shardkey"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -301,4 +304,208 @@ func (e *Engine) handleTimer(ctx context.Context, timer mongostore.Timer) error 
 		r.wake(ch)
 		return nil
 	})
+}
+
+// Setup creates the collections and indexes of the engine's queue, as mongostore.Store.Setup does and with the same
+// errors. Run and Drain call it, unless their database user lacks the privileges. Call it yourself from a deploy job in
+// that case, or if you start runs in transactions before any engine has run. Call it again when Options.Limits gets its first limit.
+// Run and Drain do not delay any run for the indexes that serve only List, Stats, the monitor and the search for children to cancel.
+func (e *Engine) Setup(ctx context.Context) error {
+	ctx, err := rejectOpenTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.setUpForExecution(ctx); err != nil {
+		return err
+	}
+	if err := e.queries.CreateIndexes(ctx); err != nil {
+		return err
+	}
+	e.isSetUp.Store(true)
+	return nil
+}
+
+func (e *Engine) setUpForExecution(ctx context.Context) error {
+	if err := e.runs.Setup(ctx); err != nil {
+		return err
+	}
+	if err := e.setUpCheckpoints(ctx); err != nil {
+		return admin.FlowSupportOf(e.runs).WrapSetupError(e.checkpoints.Coll, err)
+	}
+	return e.setUpLimits(ctx)
+}
+
+// setUpOnce does the work of Setup, unless that has already succeeded. If the database user lacks the privileges, it leaves the setup to a
+// deploy job. If the queue has runs, it leaves the optional indexes to buildDeferredIndexes, so that the runs do not have to
+// wait for an index build after an upgrade.
+func (e *Engine) setUpOnce(ctx context.Context) error {
+	if e.isSetUp.Load() {
+		return nil
+	}
+	err := mongox.Retry(ctx, e.setUpForExecution)
+	if err == nil && !e.queries.IsEmpty(mongox.MarkRetried(ctx)) { // if IsEmpty times out, the optional indexes are deferred too
+		e.hasDeferredIndexes.Store(true)
+	} else if err == nil {
+		err = mongox.Retry(ctx, e.queries.CreateIndexes)
+	}
+	err = e.ignoreUnauthorized(err)
+	if err == nil {
+		e.isSetUp.Store(true)
+	}
+	return err
+}
+
+// buildDeferredIndexes creates the optional indexes. It only logs an error, because runs execute without them.
+func (e *Engine) buildDeferredIndexes(ctx context.Context) {
+	if !e.hasDeferredIndexes.Load() {
+		return
+	}
+	err := e.ignoreUnauthorized(mongox.Retry(ctx, e.queries.CreateIndexes))
+	if e.hasDeferredIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
+		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
+	}
+}
+
+func (e *Engine) ignoreUnauthorized(err error) error {
+	if mongox.HasCode(err, mongox.CodeUnauthorized) {
+		e.cfg.Logger.Info("flow: this user may not create collections and indexes; call Engine.Setup as another user", "queue", e.name)
+		return nil
+	}
+	return err
+}
+
+func (e *Engine) setUpCheckpoints(ctx context.Context) error {
+	ctx, cancel := e.userStore.WithOpTimeout(ctx)
+	defer cancel()
+	coll := e.checkpoints.Coll
+	if err := indexes.CreateCollection(ctx, coll.Collection); err != nil {
+		return err
+	}
+	if routing, err := coll.Routing(ctx); err != nil || !routing.IsSharded() {
+		return err
+	}
+	return shardkey.ByRun.Check(ctx, coll.Collection)
+}
+
+// Shard does what Setup does, and shards the runs and the checkpoints of the engine's queue by a hash of the run
+// ID. Otherwise it works like mongostore.Store.Shard, and returns the same errors.
+func (e *Engine) Shard(ctx context.Context) error {
+	ctx, err := rejectOpenTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	shardRuns := func(ctx context.Context) error {
+		if err := e.runs.Shard(ctx, mongostore.ShardOptions{}); err != nil {
+			return err
+		}
+		if err := e.setUpCheckpoints(ctx); err != nil {
+			return err
+		}
+		if err := e.setUpLimits(ctx); err != nil {
+			return err
+		}
+		return e.queries.CreateIndexes(ctx)
+	}
+	request := shardkey.Request{Collection: e.checkpoints.Coll.Collection, Key: shardkey.Hashed(shardkey.ByRun.Field)}
+	return admin.FlowSupportOf(e.runs).WrapSetupError(e.checkpoints.Coll, shardkey.Shard(ctx, e.userStore.WithOpTimeout, shardRuns, request))
+}
+
+// queue is the storage of the runs of one queue.
+type queue struct {
+	name          string
+	runs          *mongostore.Store
+	leases        admin.RunLeases
+	queries       *runquery.Queue
+	checkpoints   *runlog.Store
+	orphanCleaner *runlog.OrphanCleaner
+	clock         mongostore.Clock
+	parentWakes   parentWakes
+	openLimits    func() (*limits.Set, error) // opens the queue's limits once; fails only if their collection names would be too long
+}
+
+func openQueue(root admin.FlowSupport, name string) (*queue, error) {
+	runs, err := root.Queue(name)
+	if err != nil {
+		return nil, err
+	}
+	q := &queue{name: name, runs: runs, leases: admin.FlowSupportOf(runs), checkpoints: runlog.NewStore(runs, admin.FlowSupportOf(runs))}
+	q.clock, q.queries = admin.FlowSupportOf(runs).Config().Clock, runquery.Open(runs)
+	q.orphanCleaner = runlog.InstallOrphanCleaner(q.checkpoints, q.queries.ScheduleIDs)
+	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
+	return q, nil
+}
+
+func (e *Engine) queueNamed(name string) (*queue, error) {
+	if name == e.name {
+		return e.queue, nil
+	}
+	if q, ok := e.otherQueues.Load(name); ok {
+		return q.(*queue), nil
+	}
+	q, err := openQueue(e.userStore, name)
+	if err == nil {
+		e.otherQueues.Store(name, q)
+	}
+	return q, err
+}
+
+// update changes a run as mongostore.Store.Update does.
+func (q *queue) update(ctx context.Context, id string, change func(*run, *mongostore.Changes) error) error {
+	return q.updateInto(ctx, id, new(run), mongostore.UpdateOptions{}, change)
+}
+
+// updateInto is like update, and leaves the stored run in r.
+func (q *queue) updateInto(
+	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
+) error {
+	var before []ticket
+	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
+		before = r.Tickets
+		return r.applyExternalChange(func() error { return change(r, ch) })
+	})
+	if !res.Deduplicated {
+		q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+	}
+	return err
+}
+
+// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit.
+func (r *run) applyExternalChange(fn func() error) error {
+	wasClean := r.isClean()
+	err := fn()
+	r.setCleanVersion(wasClean)
+	if r.TicketsRespected.Version == r.Version {
+		r.recordNoWaitingStepBegan(r.TicketsRespected.Attempt)
+	}
+	r.packIfNearlyFull()
+	return err
+}
+
+// errUnchanged ends an update without a commit.
+var errUnchanged = errors.New("the run needs no change")
+
+func ignoreErrUnchanged(err error) error {
+	if errors.Is(err, errUnchanged) {
+		return nil
+	}
+	return err
+}
+
+// Just after an election, Load can show a run as absent, finished or in an earlier generation, although the run is in progress. An engine
+// that believed such a read would drop a child's result, skip a cancellation, or cancel the children of a parent that continues.
+
+// errOtherState ends an update of a run that has finished, or is not the expected run.
+var errOtherState = fmt.Errorf("%w: it has ended or was replaced", errUnchanged)
+
+// confirmIfEnded calls act, which loads or updates run id. If act returns ErrNotFound or errOtherState, a current read brings the primary's
+// commit point up to date, and act is called once more.
+func (q *queue) confirmIfEnded(ctx context.Context, id string, act func() error) error {
+	err := act()
+	if !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, errOtherState) {
+		return err
+	}
+	if err := q.leases.LoadCurrent(ctx, id, new(run)); err != nil {
+		return err
+	}
+	return act()
 }

@@ -1,10 +1,12 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"reflect"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runs/runlog"
@@ -122,4 +124,116 @@ func (p *repair) noteIf(applies bool, note string) {
 	if applies {
 		p.preview.Notes = append(p.preview.Notes, note)
 	}
+}
+
+// ResolveStep stores the outcome of a pending step, which is then not attempted again. call is a Pending.Name, such as "step refund" or
+// "undo charge". The step returns result, or a *StepError with the text and the Code of failure. At least one of the two must be nil. A nil
+// result is the zero value, and a result of the wrong type blocks the run.
+//
+// For an action, a failure declares that no attempt has had an effect, so the action is not undone. An undo cannot be resolved with a
+// failure.
+//
+// The run must be paused as for Rewind, and stays paused. A dead-lettered run also needs Engine.Resume. After a database error, repeat the
+// call, which is idempotent. See docs/repair.md#resolving-a-step.
+//
+// Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrConflict if the run is not paused, is
+// leased or is a finished child, or if the step has another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open
+// transaction, with ErrTooLarge if result exceeds 15 MiB.
+func (e *Engine) ResolveStep(ctx context.Context, id, call string, result any, failure error) error {
+	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: call, Resolves: true, Result: result, Failure: failure}, "")
+}
+
+func (p *repair) planResolve() error {
+	r, name := p.run, p.run.currentCall(p.args.Call)
+	state, isPending := p.pendingStep(name)
+	cp := &checkpoint{Name: name, Attempts: max(state.Attempts, 1), Role: state.Role, Origin: state.Origin, Resolved: true}
+	cp.At, cp.Seq = p.now(), p.history.LastSeq+1
+	cp.Duration = max(cp.At.Sub(cmp.Or(state.Since, cp.At)), 0)
+	if err := p.setOutcome(cp); err != nil {
+		return err
+	}
+	p.apply = func(ctx context.Context) error { return p.wakeAndInsert(ctx, cp) }
+	switch stored := p.history.Get(name); {
+	case runformat.IsFinished(r.Status):
+		return fmt.Errorf("%w; first rewind it to the step, or to an earlier checkpoint", r.finishedError())
+	case stored != nil:
+		p.preview.IsRepeat = true
+		return p.checkSameOutcome(stored, cp)
+	case !isPending:
+		return invalid("call", `must name a step or an undo that has begun and has no outcome, as "step NAME" or "undo NAME"`)
+	}
+	p.noteIf(true, "The step is not attempted again. Check first whether its attempts have had an effect.")
+	p.noteIf(state.Role == runformat.UndoRole, "The action then counts as undone, so undo it by hand first.")
+	p.noteIf(state.Role == runformat.ActionRole, "The action's undo gets its result. An error means no effect, so nothing is undone.")
+	p.noteIf(state.Role != runformat.UndoRole, runquery.UncheckedJSONWarning+" Without JSON or an error, the step returns its zero value.")
+	return nil
+}
+
+// pendingStep returns the state of the named call, and whether ResolveStep may resolve it. An action qualifies only once its input is
+// stored, because its undo needs that input. An action or an undo that crashes every process never gets an entry in Calls, so pendingStep
+// recognizes it by the stored input, or by the run's stored decision to undo.
+func (p *repair) pendingStep(name string) (state callState, ok bool) {
+	state, ok = p.run.Calls[name]
+	for _, action := range p.history.Actions(p.run.Status, &p.run.GenerationState) {
+		step := runformat.StepCall(action.Step, p.run.Resumes[action.Step])
+		if name == step {
+			state.Role = runformat.ActionRole
+			return state, true
+		}
+		if name == runformat.UndoKind.Call(action.Step) && action.State == runformat.ActionUndoing && p.history.Get(step) != nil {
+			state.Role = runformat.UndoRole
+			return state, true
+		}
+	}
+	return state, ok && isStepName(name) && !state.Cancelled && state.Role != runformat.ActionRole
+}
+
+func (p *repair) setOutcome(cp *checkpoint) (err error) {
+	switch result, failure := p.args.Result, p.args.Failure; {
+	case failure == nil && result == nil:
+		cp.Kind, cp.Data = runlog.KindResult, payload{JSON: "null"}
+	case failure == nil:
+		cp.Kind = runlog.KindResult
+		cp.Data, err = p.encodeUntyped(p.run.ID, "result", result, maxStepResultBytes)
+	case result != nil:
+		return invalid("failure", "must not be given together with a result")
+	case cp.Role == runformat.UndoRole:
+		return invalid("failure", "must not be given for an undo; undo the action by hand, or terminate the run")
+	default:
+		var code Code
+		code, err = findCode(failure)
+		cp.Kind, cp.Message = runlog.KindError, encodeFailure(code, failure.Error())
+	}
+	return err
+}
+
+// wakeAndInsert wakes the run before it inserts cp. In the other order, a crash would leave the run waiting for a retry or a slot.
+func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
+	if !p.preview.IsRepeat {
+		r, ch := *p.run, mongostore.Changes{}
+		if r.Failing.Call == cp.Name { // otherwise the command and the monitor would still report that the step will be retried
+			r.Failing = runformat.Failing{}
+		}
+		_ = r.applyExternalChange(func() error { r.forceWake(&ch); return nil })
+		if err := p.commit(ctx, &r, ch); err != nil {
+			return err
+		}
+	}
+	stored, err := p.checkpoints.Insert(ctx, p.history.ID, cp) // for a repeat, this waits until the checkpoint is durable
+	if err != nil {
+		return err
+	}
+	return p.checkSameOutcome(stored, cp)
+}
+
+func (p *repair) checkSameOutcome(stored, cp *checkpoint) error {
+	isSame := reflect.DeepEqual(stored.Data, cp.Data)
+	if !isSame && cp.Data.Binary != nil { // a Codec that encrypts returns other bytes each time
+		a, b := reflect.New(reflect.TypeOf(p.args.Result)).Interface(), reflect.New(reflect.TypeOf(p.args.Result)).Interface()
+		isSame = p.decode(stored.Data, a) == nil && p.decode(cp.Data, b) == nil && reflect.DeepEqual(a, b)
+	}
+	if !isSame || !stored.Resolved || stored.Kind != cp.Kind || stored.Message != cp.Message {
+		return refuse("%q already has an outcome; to replace it, rewind run %q to it first", cp.Name, p.run.ID)
+	}
+	return nil
 }

@@ -3,6 +3,7 @@ package flow
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -237,4 +240,358 @@ func (w *rewind) deleteDropped(ctx context.Context, r *run) error {
 		return fmt.Errorf("flow: run %q is rewound; repeat the rewind to delete its dropped children and checkpoints: %w", w.run.ID, err)
 	}
 	return nil
+}
+
+// checkActionStates refuses the rewind if an action has no outcome, or if the run may have begun to undo its actions. The rewound run would
+// otherwise rely on an effect that may be gone, and for example ship an order that has been refunded.
+func (w *rewind) checkActionStates() error {
+	r := w.run
+	for _, action := range w.history.Actions(runformat.Running, &r.GenerationState) {
+		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
+		switch isOpen := action.State == runformat.ActionOpen; {
+		case r.IsUndoing(), action.State == runformat.ActionUndone:
+			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and start a new run", r.ID)
+		case isOpen && runformat.IsFinished(r.Status) && (r.Status != runformat.Done || w.history.Get(step) == nil):
+			return refuse("run %q has ended with the action %q open, and may have begun its undo; check that, and start a new run", r.ID, step)
+		case w.history.Get(step) == nil:
+			return refuse("the action %q has no outcome; resolve it first, or let it finish", step)
+		}
+	}
+	return nil
+}
+
+// checkCancellation refuses to rewind a run that has received ErrCancelled, unless the rewind drops only the run's last step or one
+// resolved step. The checkpoints do not show when a Map or Child.Wait returned ErrCancelled. A rewind to before that point could make the
+// replay ship the cancelled order, or never reach its refund.
+func (w *rewind) checkCancellation() error {
+	hasReceived := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return cp.Kind == runlog.KindCancelled })
+	for _, state := range w.run.Maps {
+		hasReceived = hasReceived || state.Cancelled
+	}
+	dropsOneStep := len(w.dropped) == 1 && isStepName(w.from.Name) && w.from.Kind != runlog.KindCancelled
+	isLastCall := len(w.args.Except)+len(w.run.unfinishedCalls(w.history)) == 0
+	if !hasReceived || dropsOneStep && (w.from.Resolved || isLastCall) {
+		return nil
+	}
+	return refuse("run %q has received its cancellation; rewind only its last step while no call is pending, "+
+		"or a resolved step with all later checkpoints as exceptions, or start a new run", w.run.ID)
+}
+
+// checkMaps refuses a rewind that keeps the checkpoint of a Map's item, but drops the checkpoint of that Map. Otherwise an enclosing Map
+// would not know that it has begun the item to which the kept checkpoint belongs.
+func (w *rewind) checkMaps() error {
+	hasMap := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return runformat.ParseCall(cp.Name).Kind == runformat.MapKind })
+	for _, cp := range w.stored {
+		if hasMap && w.isExcepted[cp.Name] && cp.Resolved && cp.Role == "" && cp.MapName == "" {
+			return refuse("an earlier release began %q, so its place in a Map is unknown; rewind to a later checkpoint, or start a new run", cp.Name)
+		}
+		if cp.MapName != "" && w.kept.Get(cp.Name) != nil && w.kept.Get(cp.MapName) == nil {
+			return refuse("%q belongs to %q; keep that as an exception too, or rewind to a later checkpoint", cp.Name, cp.MapName)
+		}
+	}
+	return nil
+}
+
+// checkDroppedActions refuses a rewind that drops a successful action or a Keep. The run would forget a charge and never refund it, or
+// refund a charge that was final. The rewind may target an action that ResolveStep has resolved, so that a wrong result can be replaced.
+func (w *rewind) checkDroppedActions() error {
+	for _, cp := range w.dropped {
+		if cp.Kind == runlog.KindKeep || isSuccessfulAction(cp) && (cp != w.from || !cp.Resolved) {
+			return refuse("%q records an action's effect, and cannot be dropped; keep it as an exception, or rewind to a later checkpoint", cp.Name)
+		}
+	}
+	return nil
+}
+
+func isSuccessfulAction(cp *checkpoint) bool {
+	return cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult
+}
+
+// descendant is a finished run below the one that is rewound.
+type descendant struct {
+	run
+	queue  *queue
+	start  string        // the call with which the rewound run has started this run or its ancestor
+	stored []*checkpoint // the run's checkpoints; loaded only if the rewind deletes the run
+}
+
+// planDescendants lists the descendants to delete in w.deleted. It adds the results of the kept children to w.kept, because a child
+// notifies only the generation that has started it, so the new generation would wait forever.
+func (w *rewind) planDescendants(ctx context.Context) error {
+	queues, err := w.queries.QueueNames(ctx) // RunChild does not record its child's queue
+	if err != nil {
+		return err
+	}
+	for level := []*descendant{{run: *w.run, queue: w.queue}}; len(level) > 0; {
+		children, errs := make([][]*descendant, len(level)), make([]error, len(level))
+		wait.RunConcurrently(len(level), func(i int) { children[i], errs[i] = w.readChildren(ctx, level[i], queues) })
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+		level = slices.Concat(children...)
+		for _, d := range level {
+			if err := w.planDescendant(ctx, d); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []string) (children []*descendant, _ error) {
+	for _, name := range queues {
+		q, err := w.queueNamed(name)
+		if err != nil {
+			return nil, err
+		}
+		runs, err := q.loadChildren(ctx, []string{parent.ID})
+		if err != nil && !mongox.IsAccessDenied(err) { // skip a queue without privileges; checkChildren refuses if a needed child is missing
+			return nil, err
+		}
+		for _, r := range runs {
+			d := &descendant{run: *r, queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(r.ID))}
+			// A repeated rewind must not delete the children that the run has started since the first rewind.
+			if parent.hasStarted(&d.run) && (!w.preview.IsRepeat || d.Parent.Generation != w.run.Generation) {
+				children = append(children, d)
+			}
+		}
+	}
+	return children, nil
+}
+
+// loadChildren returns the runs of q whose parent has one of the IDs. That parent may be in any queue.
+func (q *queue) loadChildren(ctx context.Context, parentIDs []string) (children []*run, _ error) {
+	rows, err := q.queries.Children(ctx, parentIDs, 0)
+	for _, row := range rows {
+		child := new(run)
+		if err := q.runs.Load(ctx, row.ID, child); err == nil {
+			children = append(children, child)
+		} else if !errors.Is(err, mongostore.ErrNotFound) {
+			return nil, err
+		}
+	}
+	return children, err
+}
+
+func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
+	isLeased, err := d.queue.mayStillExecute(ctx, &d.run)
+	switch {
+	case err != nil:
+	case !runformat.IsFinished(d.Status) || isLeased:
+		return refuse("the descendant %q has not finished; wait for it, or cancel it", d.ID)
+	case w.kept.Get(d.start) == nil:
+		w.deleted = append(w.deleted, d)
+		d.stored, err = d.queue.checkpoints.Read(ctx, d.generationID())
+	case w.run.hasStarted(&d.run):
+		w.kept.Add(d.resultForParent(runformat.ChildCall(d.ID, d.Parent.Resumes), w.now()))
+	}
+	return err
+}
+
+// mayStillExecute reports whether r was terminated while an engine still holds its lease, and so may still be executing a step. A run whose
+// own function has failed has FailedIn set, and needs no read of the lease. Resume does not clear FailedIn, however, so a resumed run may
+// have been terminated since.
+func (q *queue) mayStillExecute(ctx context.Context, r *run) (isLeased bool, err error) {
+	if r.Status == runformat.Failed && (r.FailedIn != r.Generation || r.WasResumed()) {
+		_, isLeased, err = q.leases.CheckPause(ctx, r.ID)
+	}
+	return isLeased, err
+}
+
+// checkChildren refuses to repeat a child that has had a successful action, or whose history is incomplete and may hide one. It also
+// refuses to keep a child whose result is lost, because the run would wait for it forever.
+func (w *rewind) checkChildren() error {
+	const refusal = "the descendant %q %s; keep %q as an exception, rewind to a later checkpoint, or start a new run"
+	exists := map[[2]string]bool{} // by the IDs of the parent and the child
+	for _, d := range w.deleted {
+		exists[[2]string{d.ParentID, d.ID}] = true
+		actions := runlog.NewHistory(d.generationID(), d.stored).Actions(d.Status, &d.GenerationState)
+		if slices.ContainsFunc(actions, func(a runlog.Action) bool { return a.State != runformat.ActionFailed }) {
+			return refuse(refusal, d.ID, "has an action that may have succeeded", d.start)
+		} else if d.Restarts > 0 {
+			return refuse(refusal, d.ID, "has continued as new, so its earlier effects are unknown", d.start)
+		}
+	}
+	for _, parent := range append([]*descendant{{run: *w.run, stored: w.dropped}}, w.deleted...) {
+		for _, cp := range parent.stored {
+			if id, ok := cp.StartedChild(); ok && !exists[[2]string{parent.ID, id}] {
+				return refuse(refusal, id, "was deleted or may not be read, so its effects are unknown", cmp.Or(parent.start, cp.Name))
+			}
+		}
+	}
+	if lost := w.run.unfinishedChildren(slices.Collect(maps.Values(w.kept.All()))); len(lost) > 0 {
+		return refuse("%q has no result, and the child was deleted, may not be read or is being resumed; resume the run, or start a new one",
+			lost[0].Name)
+	}
+	return nil
+}
+
+// deleteDescendants deletes children before their parents, so that a repeated call still finds the rest.
+func (w *rewind) deleteDescendants(ctx context.Context) error {
+	for _, d := range slices.Backward(w.deleted) {
+		isDeleted, err := d.queue.leases.DeleteIfUnchanged(ctx, &d.run)
+		if isDeleted {
+			err = d.queue.orphanCleaner.DeleteRun(ctx, d.ID, &d.State)
+		}
+		if err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// An exception is a checkpoint that Rewind has kept because its argument except names it. The rewind has dropped earlier calls, so the dry
+// run of Options.Strict stops before the exception, and must not block the run for missing it. Once a replay has reached the exception,
+// Strict checks it again. Otherwise a later deploy could rename that step, and the run would repeat it.
+
+// exceptionsAfterRewind returns the exceptions for the generation next. They include those of earlier rewinds, whose checkpoints this
+// rewind may keep although it drops the calls before them. An earlier exception stays listed even if this rewind drops its checkpoint,
+// because ResolveStep may store it again while an earlier call has no checkpoint.
+func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions {
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(w.run.CurrentExceptions().All, w.args.Except))))
+	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}
+}
+
+// unreachedExceptions returns the exceptions that no replay has reached since the latest rewind, keyed by the result of currentCall.
+func (r *run) unreachedExceptions() (isExcepted map[string]bool) {
+	for _, name := range r.CurrentExceptions().Unreached {
+		isExcepted = withKey(isExcepted, r.currentCall(name), true)
+	}
+	return isExcepted
+}
+
+// applyReachedExceptionsLocked ends the exemption of the exceptions that this replay has reached.
+func (a *activation) applyReachedExceptionsLocked(r *run) {
+	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {
+		exceptions.Unreached = slices.DeleteFunc(slices.Clone(exceptions.Unreached), func(name string) bool {
+			return a.position.usedNames[r.currentCall(name)]
+		})
+		r.Exceptions = exceptions
+	}
+}
+
+// The titles of a preview's sections.
+const (
+	repeatedSteps    = "Steps that run again"
+	begunSteps       = "Steps that had begun, and start over"
+	discardedSignals = "Signals that are discarded"
+	returnedSignals  = "Signals that become unread again"
+	deletedChildren  = "Children that are deleted, and run again"
+	failedChildren   = "Children that have not succeeded, and do not run again"
+	restartedCalls   = "Waits and other calls that start afresh"
+	exceptedCalls    = "Exceptions, which are kept"
+)
+
+var sectionOrder = []string{
+	repeatedSteps, begunSteps, discardedSignals, returnedSignals, deletedChildren, failedChildren, restartedCalls, exceptedCalls,
+}
+
+// describe sets the sections and the notes of the preview.
+func (w *rewind) describe() {
+	r, byTitle := w.run, map[string][]runquery.PreviewCall{}
+	add := func(title, name string, mayExcept bool, marks ...string) {
+		byTitle[title] = append(byTitle[title], runquery.PreviewCall{Name: name, Marks: marks, MayExcept: mayExcept})
+	}
+	for _, cp := range w.dropped {
+		if call := r.currentCall(cp.Name); call == cp.Name {
+			add(w.sectionOf(cp), call, call != r.currentCall(w.from.Name), w.marksOf(cp)...)
+		}
+	}
+	for _, name := range r.unfinishedCalls(w.history) {
+		if call := r.Calls[name]; isStepName(name) && !call.Cancelled {
+			add(begunSteps, name, false, w.marksOf(&checkpoint{Name: name, Role: call.Role, Origin: call.Origin})...)
+		} else if isWaitName(name) && call.Select == "" && !w.isExcepted[name] {
+			add(restartedCalls, name, true)
+		}
+	}
+	for _, d := range w.deleted {
+		if start := runformat.ChildStartKind.Call(d.ID); start != d.start || w.history.Get(start) == nil {
+			add(deletedChildren, start, false, "in run "+d.ParentID)
+		}
+		for _, cp := range d.stored {
+			cp.Branch = "" // a branch of the child cannot be compared with one of the run
+			if isStepName(cp.Name) && d.currentCall(cp.Name) == cp.Name {
+				add(repeatedSteps, cp.Name, false, append(w.marksOf(cp), "in run "+d.ID)...)
+			} else if cp.Kind == runlog.KindSignal {
+				add(discardedSignals, cp.Name, false, "in run "+d.ID)
+			}
+		}
+	}
+	for _, cp := range w.stored {
+		id, isStart := cp.StartedChild()
+		if result := w.kept.Get(runformat.ChildCall(id, r.ResumedChildren[id])); isStart && result != nil && result.Kind != runlog.KindResult {
+			add(failedChildren, result.Name, false)
+		}
+	}
+	for _, name := range w.args.Except {
+		add(exceptedCalls, name, true)
+	}
+	for _, title := range sectionOrder {
+		if calls := byTitle[title]; calls != nil {
+			w.preview.Sections = append(w.preview.Sections, runquery.Section{Title: title, Calls: calls})
+		}
+	}
+	w.addNotes()
+}
+
+// unfinishedCalls returns the sorted names of the known calls without a checkpoint. r.Calls alone would miss some: Terminate erases it, and
+// Resume does not add the steps that it will retry. So FailedAttempts and Resumes are searched too.
+func (r *run) unfinishedCalls(h *runlog.History) []string {
+	names := slices.Collect(maps.Keys(r.Calls))
+	for _, attempt := range r.FailedAttempts {
+		names = append(names, attempt.Name)
+	}
+	for step, resumes := range r.Resumes {
+		names = append(names, runformat.StepCall(step, resumes))
+	}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return h.Get(name) != nil })
+}
+
+func (w *rewind) sectionOf(cp *checkpoint) string {
+	switch _, isChild := cp.StartedChild(); {
+	case isStepName(cp.Name):
+		return repeatedSteps
+	case isChild:
+		return deletedChildren
+	case cp.Kind != runlog.KindSignal:
+		return restartedCalls
+	case cp == w.from:
+		return discardedSignals
+	}
+	return returnedSignals
+}
+
+// marksOf returns the warnings that the preview shows beside a call, for example that a step has its own IgnoreCancel or is in another
+// branch. Releases 3 and 4 stored neither fact, so their steps get a mark that says that either may apply.
+func (w *rewind) marksOf(cp *checkpoint) (marks []string) {
+	byRole := map[runformat.StepRole]string{
+		runformat.PaymentRole: "IgnoreCancel", runformat.ActionRole: "action", "": "may have IgnoreCancel or be in another branch",
+	}
+	if isStepName(cp.Name) && byRole[cp.Role] != "" {
+		marks = append(marks, byRole[cp.Role])
+	}
+	if cp.Kind == runlog.KindError {
+		marks = append(marks, "had failed")
+	}
+	if cp.Resolved {
+		marks = append(marks, "was resolved by hand")
+	}
+	if branchPath(cp.Branch).isConcurrentWith(branchPath(w.from.Branch)) {
+		marks = append(marks, "in another branch")
+	}
+	return marks
+}
+
+func (w *rewind) addNotes() {
+	r := w.run
+	w.noteIf(true, "Nothing is undone, and each step gets a new idempotency key, so effects can be repeated. "+
+		"That includes a step that a crash or a termination has interrupted, which may not be listed.")
+	w.noteIf(true, "The run forgets the dropped steps, so it never refunds a dropped charge, even if it fails or is cancelled.")
+	w.noteIf(r.Cancel, "The run stays cancelled. Each branch may execute its next step, and the cancellation may skip later ones.")
+	w.noteIf(r.Status == runformat.Done && w.history.HasActions(), "If the run now fails, it undoes the actions that no Keep has kept.")
+	w.noteIf(w.from.Kind == runlog.KindSignal, "The run needs another such signal, with a new key, even if a Select has chosen this one.")
+	w.noteIf(len(r.Requests) > 0, "A request keeps its first reply, even if the run now decides otherwise.")
+	w.noteIf(w.from.Role == runformat.ActionRole, "The action keeps its stored input, and a cancellation does not stop it.")
+	w.noteIf(w.from.Resolved && isSuccessfulAction(w.from), "Resolve the action again before you end the pause, or it blocks the run.")
 }

@@ -1,15 +1,18 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -276,4 +279,390 @@ func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (fai
 		}
 	}
 	return failures
+}
+
+// This section implements ScheduleOptions.SkipOverlap.
+
+// startUnlessOverlapping starts the run for one of the due times, unless the previous run is unfinished. first is the oldest due time.
+func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
+	a := c.activation
+	c.confirmHistoryIsComplete()
+	if a.view.latest().Cancel { // the caller's SleepUntil does not report a cancellation that came after its checkpoint, so check here
+		return payload{}, ErrCancelled
+	}
+	chosen, passed := s.chooseTime(first, kind, a.now())
+	if previous, ok := s.findOverlap(c, last, chosen); ok {
+		storeChosenTime(c, previous)
+		if s.opts.CatchUp > 0 {
+			s.storeDeployTime(c, first, kind)
+			suspendUntilNextPoll(c, s.runID(previous))
+		}
+		passed.add(chosen)
+		s.logSkipped("flow: scheduled times are skipped because the previous run had not finished", passed, "previous", s.runID(previous))
+		return continueSchedule(a, s.positionSkippingToDeploy(c.activation.initial, chosen, kind))
+	}
+	storeChosenTime(c, chosen)
+	s.logSkipped("flow: scheduled times are skipped in favor of a later one", passed, "next", s.runID(chosen))
+	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
+}
+
+// findOverlap returns the scheduled time of an earlier run that would overlap a run at chosen. It checks the newest recorded run, at
+// ChosenTime. It also checks the run at last, which an engine without SkipOverlap may have started without recording it.
+func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous time.Time, ok bool) {
+	a := c.activation
+	candidates := []time.Time{last}
+	if recorded := a.initial.ChosenTime; !recorded.IsZero() && !recorded.Equal(last) {
+		candidates = []time.Time{recorded, last}
+	}
+	for _, at := range candidates {
+		earlier, stored, err := a.inspect(a.ctx, s.runID(at))
+		switch {
+		case errors.Is(err, mongostore.ErrNotFound):
+			continue
+		case errors.Is(err, mongostore.ErrDamaged):
+			err = bugf("Schedule: cannot check whether the previous run has finished: %v", err)
+		}
+		c.stopIf(err)
+		r := stored.Summary
+		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // the earlier run was still unfinished when chosen became due
+		if s.isRunFor(at, earlier) && (!runformat.IsFinished(r.Status) || finishedTooLate) {
+			return at, true
+		}
+	}
+	return time.Time{}, false
+}
+
+// storeChosenTime records the time of the schedule's newest run. Call it before starting that run. Otherwise an activation after a crash
+// would not know of the run, and could start a later one that overlaps it. The commit fails if the lease is lost.
+func storeChosenTime(c *Context, at time.Time) {
+	c.stopIf(c.activation.view.commitIf(func(r *run) (mustCommit bool) {
+		mustCommit, r.ChosenTime = !r.ChosenTime.Equal(at), at
+		return mustCommit
+	}))
+}
+
+// storeDeployTime commits the time at which a deploy changed the schedule. An engine that starts during the wait for the previous run would
+// otherwise take its own start for the deploy, and skip the scheduled times in between.
+func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTimeKind) {
+	c.stopIf(c.activation.view.commitIf(func(r *run) bool {
+		return kind == timeMissedByOldSchedule && s.recordDeployTime(r, first)
+	}))
+}
+
+// startChosenRun starts the run for the time chosen, and returns where the schedule continues. If a bug prevents the start, the schedule is
+// blocked until its next time is due. The run is then logged and skipped.
+func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTimeKind) schedulePosition {
+	c.confirmHistoryIsComplete()
+	reached := s.positionSkippingToDeploy(c.activation.initial, chosen, kind)
+	var bug *bugError
+	if err := s.startRun(c.activation.ctx, chosen); errors.As(err, &bug) && reached.isDue(s.engine.now()) {
+		s.logFailedStart(chosen, err)
+	} else {
+		c.stopIf(err)
+	}
+	return reached
+}
+
+// suspendUntilNextPoll stops the branch until it is time to check the previous run again. That run is not a child, and so sends no
+// notification. Unlike Sleep, a poll stores no checkpoint, so a long wait does not grow the history.
+func suspendUntilNextPoll(c *Context, runID string) {
+	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
+	call, _ := a.calls.stateOrNew(name, a.now)
+	now := a.now()
+	call.Until = roundUpForTimer(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
+	a.calls.setPending(name, call)
+	c.stop()
+}
+
+func waitsForPreviousRun(r *run) bool {
+	return r.hasPendingCall(func(name string, _ callState) bool {
+		return runformat.ParseCall(name).Kind == runformat.PreviousRunKind
+	})
+}
+
+func (s *schedule) logSkipped(message string, times timeRange, key, runID string) {
+	if times.count > 0 {
+		s.engine.cfg.Logger.Warn(message, "run", s.id, "first", times.first, "last", times.last, "count", times.count, key, runID)
+	}
+}
+
+// A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that
+// the overdue times passed while an engine was running, and would skip them. So Run also starts overdue runs without a worker.
+// It does not do so with SkipOverlap, where only the lease holder may choose which run to start. Overdue times then count as missed.
+
+// startOverdueRunsUntilDone checks the schedules until ctx ends. It does not query the database until a scheduled time has passed.
+func (e *Engine) startOverdueRunsUntilDone(ctx context.Context) {
+	interval := min(cmp.Or(e.opts.PollEvery, time.Second), time.Second)
+	for len(e.schedules) > 0 {
+		overdueAt := e.now() // taken before the wait, so that the schedule's own run has one interval to start the runs itself
+		if !wait.For(ctx, interval) {
+			return
+		}
+		for _, s := range e.schedules {
+			if err := s.startOverdueRuns(ctx, overdueAt); err != nil && ctx.Err() == nil {
+				e.log.Warn("flow: failed to start the overdue runs of a schedule; will retry", "run", s.id, "error", err)
+			}
+		}
+	}
+}
+
+func (s *schedule) setNextOverdueCheck(at time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.nextOverdueCheck = at
+}
+
+// startOverdueRuns starts a schedule's due runs without a worker, if the schedule's next time is still at or before overdueAt.
+func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) error {
+	s.mu.Lock()
+	expected := schedulePosition{next: s.nextOverdueCheck}
+	s.mu.Unlock()
+	if s.opts.SkipOverlap || !expected.isDue(overdueAt) {
+		return nil
+	}
+	r, err := s.loadIfActive(ctx)
+	if err != nil {
+		return err
+	}
+	if r != nil {
+		p, agrees := s.positionFromRun(r)
+		planned := plannedTime(p.last, r.Calls, nil)
+		if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved {
+			return s.storeBusyPeriod(ctx, p.last)
+		}
+		kind := timeOnSchedule
+		if !agrees {
+			p.next, kind, agrees = s.firstTimeAfterDeploy(r, p)
+		}
+		switch {
+		case agrees && p.isDue(overdueAt):
+			var bug *bugError
+			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's own run reports bugs
+				return err
+			}
+		case agrees:
+			expected = p
+		case planned.IsZero(), r.Blocked.Pending:
+		case !planned.After(overdueAt):
+			return s.storeBusyPeriod(ctx, p.last)
+		case planned.Before(s.positionAt(overdueAt).next):
+			expected.next = planned
+		}
+	}
+	for expected.isDue(overdueAt) {
+		expected = s.positionAt(expected.next)
+	}
+	s.setNextOverdueCheck(expected.next)
+	return nil
+}
+
+// storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed. It is
+// used if s.next is random or the time zone data has changed. Starting a run without a worker could then duplicate it under another ID.
+func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
+	now := s.engine.now()
+	s.mu.Lock()
+	own := busyPeriod{From: s.activeSince, Until: now.Add(busyPeriodExtension), PausedAt: s.seenPausedAt}
+	s.mu.Unlock()
+	err := s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
+		r.BusyPeriods = append(slices.DeleteFunc(r.BusyPeriods, func(b busyPeriod) bool {
+			return b.Until.Before(last) || !b.From.Before(own.From) && !b.Until.After(own.Until) && !b.PausedAt.Before(own.PausedAt)
+		}), own)
+		return nil
+	})
+	if err == nil {
+		s.setNextOverdueCheck(now.Add(busyPeriodRenewalInterval))
+	}
+	return err
+}
+
+// Each record claims that the engine runs for another 15 s, and is renewed every 10 s. So it covers the time up to any crash.
+const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
+
+// loadIfActive returns the schedule's own run, or nil if the schedule would start no runs even with a free worker, as in a pause.
+func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
+	now := s.engine.now()
+	r, stored, err := s.engine.inspect(ctx, s.id)
+	switch {
+	case errors.Is(err, mongostore.ErrNotFound), errors.Is(err, mongostore.ErrDamaged):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case !stored.Summary.PausedAt.IsZero():
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.seenPausedAt = now
+		return nil, nil
+	case r.DefinitionID != s.id, runformat.IsFinished(r.Status), r.Cancel, len(stored.Dead) > 0:
+		return nil, nil
+	}
+	return r, nil
+}
+
+// positionFromRun computes the next time from r's last time. agrees reports whether r is waiting for that same time.
+func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
+	last, err := decodeAs[time.Time](s.engine, r.Input)
+	if err != nil {
+		return p, false
+	}
+	p = s.positionAt(last)
+	planned := plannedTime(last, r.Calls, nil)
+	if planned.IsZero() {
+		return p, !r.Blocked.Pending // if r is blocked, its next time may be in a checkpoint that is not read here, so report false
+	}
+	return p, planned.Equal(p.next)
+}
+
+// firstTimeAfterDeploy returns the first time to handle after a deploy has changed s.next. ok is false if r's next time was stored after
+// this engine started, because this engine may then have the older code. It is also false if s.next is random, because a worker would
+// compute another time and start a duplicate run.
+func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first time.Time, kind scheduledTimeKind, ok bool) {
+	planned := plannedTime(own.last, r.Calls, nil)
+	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
+	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
+		return first, kind, false
+	}
+	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
+		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true
+	}
+	return first, kind, true
+}
+
+// startDueRunsAndAdvance starts the runs from the time first on, and stores the schedule's new position. Without that commit, a run that
+// has finished and was deleted could be started again. The schedule's own run is not woken or restarted: it is already due and may be
+// executing.
+func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
+	reached, err := s.startDueRuns(ctx, read, first, kind)
+	if err != nil {
+		return err
+	}
+	err = s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
+		if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
+			return errUnchanged
+		}
+		r.setPosition(reached, s.engine.now())
+		return nil
+	})
+	if ignoreErrUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
+		return nil
+	}
+	s.setNextOverdueCheck(first)
+	return err
+}
+
+// This section restarts a stopped schedule. It also updates the stored next time of a stopped or paused schedule that a deploy has changed.
+
+// callsKeptWhenFinished returns a schedule's sleeps, from which RestartSchedule learns the next time. For other runs it returns nil.
+func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
+	if !runformat.IsSchedule(r.ID, r.DefinitionID) {
+		return nil
+	}
+	for name, call := range r.Calls {
+		if runformat.ParseCall(name).Kind == runformat.SleepKind {
+			kept = withKey(kept, name, callState{Since: call.Since})
+		}
+	}
+	return kept
+}
+
+// readPlannedTime returns the time for which a schedule was waiting, and when that time was stored. It ignores damaged checkpoints, because
+// they must not prevent RestartSchedule, which replaces them.
+func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
+	stored, err := e.checkpoints.Read(ctx, r.generationID())
+	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
+		return planned, since, err
+	}
+	checkpoints := map[string]*checkpoint{}
+	for _, cp := range stored {
+		checkpoints[cp.Name] = cp
+	}
+	planned = plannedTime(last, r.Calls, checkpoints)
+	name := runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))
+	if cp := checkpoints[name]; cp != nil {
+		since = cp.At
+	}
+	return planned, cmp.Or(r.Calls[name].Since, since), nil
+}
+
+// replanIfStoppedOrPaused updates the stored next time of a stopped or paused schedule if a deploy has changed s.next. Otherwise an engine
+// that continues the schedule days later would mistake its own start for the deploy, and skip the scheduled times in between.
+func (s *schedule) replanIfStoppedOrPaused(ctx context.Context) error {
+	read, stored, err := s.engine.inspect(ctx, s.id)
+	if err == nil && read.DefinitionID == s.id && (runformat.IsFinished(read.Status) || !stored.Summary.PausedAt.IsZero()) {
+		err = s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
+			if r.Generation != read.Generation { // the schedule has become active since it was read
+				return errUnchanged
+			}
+			return s.replanIfChanged(ctx, r)
+		})
+	}
+	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {
+		return nil
+	}
+	return ignoreErrUnchanged(err)
+}
+
+func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
+	p, _ := s.positionFromRun(r)
+	planned, _, err := s.engine.readPlannedTime(ctx, r, p.last)
+	if err != nil {
+		return err
+	}
+	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) && r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
+		return errUnchanged
+	}
+	if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved { // the schedule moves its position when it continues
+		return errUnchanged
+	}
+	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
+	if kind == timeMissedByOldSchedule { // planned had passed before the deploy and still needs its run, so it stays r's next time
+		if !s.recordDeployTime(r, planned) {
+			return errUnchanged
+		}
+		return nil
+	}
+	if kind == timeBeforeScheduleChange {
+		p = s.skipTimesBeforeChange(first)
+	}
+	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
+	r.setPosition(p, s.engine.now())
+	if runformat.IsFinished(r.Status) {
+		r.Calls = r.callsKeptWhenFinished()
+	}
+	return nil
+}
+
+// RestartSchedule continues a schedule that Cancel or Terminate has stopped. name is the one that was passed to Schedule; this
+// engine need not have the schedule. The past times that have no run yet count as missed: the latest gets a run, and so do
+// those within ScheduleOptions.CatchUp. If the schedule is not stopped, RestartSchedule does nothing. It does not end a pause;
+// use the Resume method of Engine.Store for that.
+//
+// Returns ErrNotFound if no schedule has this name. Returns ErrInvalid if name is invalid or ctx has an open transaction.
+func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
+	id := runformat.SchedulePrefix + name
+	if err := validateName("name", name); err != nil {
+		return err
+	}
+	ctx, err := rejectOpenTransaction(ctx)
+	if err != nil {
+		return err
+	}
+	err = e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
+		last, isSchedule := runformat.LastScheduledTime(r.Input)
+		switch {
+		case r.DefinitionID != id || !isSchedule || r.Status == runformat.Done:
+			return fmt.Errorf("%w: %q is a run of workflow %q, and no schedule", mongostore.ErrNotFound, id, r.DefinitionID)
+		case !runformat.IsFinished(r.Status):
+			return errUnchanged
+		}
+		planned, since, err := e.readPlannedTime(ctx, r, last)
+		if err != nil {
+			return err
+		}
+		fresh := e.newRun(id, id, r.Input)
+		fresh.Calls = schedulePosition{next: planned}.pendingSleepCalls(since)
+		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
+		fresh.Zone = r.Zone
+		return e.replaceRun(ctx, r, ch, fresh)
+	})
+	return ignoreErrUnchanged(err)
 }

@@ -3,9 +3,15 @@ package flow
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"reflect"
+	"slices"
+	"time"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // SetState publishes v as the run's state, for Engine.State. It encodes v at once, and writes nothing. Once the function returns, or
@@ -50,4 +56,304 @@ func validateTarget(field string, v any) error {
 		return invalid(field, "must point to a value")
 	}
 	return nil
+}
+
+// Answer waits for one request from Engine.Ask, calls fn with its payload, and replies with fn's result. The wait is a WaitForSignal, with
+// the same checkpoint and timeout. Unlike a step, Answer may be called repeatedly with one name. It also takes a signal from Engine.Signal,
+// and then discards the reply.
+//
+// fn is workflow code: every replay calls it, so its I/O belongs in steps. It may change variables and make calls with c. The first stored
+// reply is final, even if a replay computes another. If the reply cannot be encoded in 64 KiB, Ask returns ErrNoReply with the cause.
+//
+// The reply does not wait for a step that follows, so Ask can return before that step has had its effect. If the run has a state, call
+// Context.SetState in fn or before that step. Otherwise the reply waits up to half a second for a newer state. See
+// docs/flow-reference.md#replies-and-state.
+//
+// The only errors are ErrTimeout and ErrCancelled.
+func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
+	if fn == nil {
+		c.blockIfInvalid("Answer", invalid("fn", "must not be nil"))
+	}
+	in, number, err := receiveSignal[In](c, "Answer", name, timeout)
+	if err == nil {
+		c.activation.publisher.beginAnswer()
+		c.activation.publisher.addReply(c, number, fn(in))
+		if c.activation.opts.Strict { // the reply may have reported a failed step, so Resume must not retry that step
+			c.resumableFailures = nil
+		}
+	}
+	return err
+}
+
+// Ask sends a request to a run, waits until an Answer with the same name has handled it, and decodes the result into reply, which may be
+// nil. The request waits while the run is queued, paused or in a step.
+//
+// key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, as long as the run
+// keeps that reply. The run may still apply a request after ctx has ended, so after ctx's error or a database error, repeat the call with
+// the same key. See docs/flow-reference.md#replies-and-state.
+//
+// These errors mean that the request was not applied, except as noted:
+//   - ErrInvalid if an argument is invalid, ctx has an open transaction or belongs to a step, or key belongs to a request of another name.
+//     Also if the run cannot decode payload; a corrected request then needs a new key.
+//   - ErrTooManySignals if the run has too many unread signals or unanswered requests.
+//   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied the request.
+//   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still apply the
+//     request after Resume.
+//
+// After these errors, the request may have been applied:
+//   - ErrNoReply if the run has no reply for key. Read the state to find out.
+//   - ErrDamaged if the reply does not decode, or the run is damaged.
+func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key string, reply any) error {
+	ctx, err := validateWaitForRun(ctx, id)
+	if err = cmp.Or(err, validateName("key", key), validateTarget("reply", reply)); err != nil {
+		return err
+	}
+	s, err := e.newSignal(id, name, payload, key)
+	if err != nil {
+		return err
+	}
+	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() || runformat.IsFinished(r.Status) })
+	defer unregister()
+	sent, err := e.sendRequest(ctx, w, id, s, key)
+	r := sent
+	if err == nil && sent.mayYetAnswer(name, key) {
+		load := func() (*run, error) { return e.loadShared(ctx, id) }
+		isOver := func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) }
+		r, err = e.await(ctx, w, time.Now(), earlyReplyPollInterval, load, isOver)
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.requestError(name, key); err != nil || reply == nil {
+		return err
+	}
+	return e.decodeStored(id, "reply", r.requestWithKey(key).Reply, reply)
+}
+
+// sendRequest stores a request unless the run knows its key. The callers of one run take turns, because their commits would conflict.
+func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s signal, key string) (*run, error) {
+	select {
+	case w.sendTurn <- struct{}{}:
+		defer func() { <-w.sendTurn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	r := new(run)
+	err := e.sendSignal(ctx, id, r, s, key, func() error {
+		if r.requestWithKey(key).Key != "" { // a request can outlast the run's latest 1,000 keys
+			return errUnchanged
+		}
+		if len(r.UnansweredRequests()) >= maxUnreadSignals && !runformat.IsFinished(r.Status) {
+			return fmt.Errorf("%w: run %q has %d unanswered requests", ErrTooManySignals, id, maxUnreadSignals)
+		}
+		r.Requests = append(r.Requests, request{Key: key, Name: s.Name, Signal: r.LastSignal + 1})
+		return nil
+	})
+	if errors.Is(err, mongostore.ErrConflict) { // Update returns its last conflict if ctx ends
+		err = cmp.Or(ctx.Err(), err)
+	}
+	return r, ignoreErrUnchanged(err)
+}
+
+// isNewerThan reports whether r is a later state of the run than other. Ask uses it to ignore a stale read, which may lack its request. It
+// also compares the start times, because versions begin again if the run is deleted and its ID is reused.
+func (r *run) isNewerThan(other *run) bool {
+	return r.Version > other.Version || r.StartedAt.After(other.StartedAt)
+}
+
+// requestWithKey returns the zero request if r has none with the key.
+func (r *run) requestWithKey(key string) request {
+	if i := slices.IndexFunc(r.Requests, func(q request) bool { return q.Key == key }); i >= 0 {
+		return r.Requests[i]
+	}
+	return request{}
+}
+
+func (r *run) mayYetAnswer(name, key string) bool {
+	q := r.requestWithKey(key)
+	return q.Name == name && !q.IsAnswered() && !runformat.IsFinished(r.Status)
+}
+
+// requestError returns the error of Ask, or nil if r has the reply. mayYetAnswer must be false.
+func (r *run) requestError(name, key string) error {
+	switch q := r.requestWithKey(key); {
+	case q.Name != "" && q.Name != name:
+		return invalid("key", fmt.Sprintf("belongs to a request with the name %q", q.Name))
+	case q.Failure == runformat.RequestRejected:
+		return invalid("payload", q.Error)
+	case q.Failure == runformat.RequestUnread, r.IsUnread(q):
+		return fmt.Errorf("%w: %q has ended before answering the request", ErrFinished, r.ID)
+	case q.Failure != "":
+		return fmt.Errorf("%w: run %q has handled the request: %s", ErrNoReply, r.ID, q.Error)
+	case !q.IsAnswered():
+		return fmt.Errorf("%w: run %q has evicted the reply for key %q, or has taken the request without answering", ErrNoReply, r.ID, key)
+	}
+	return nil
+}
+
+// publisher passes the state and the replies of a replay to its commits. activation.stateMu guards the fields.
+//
+// A replay repeats every earlier SetState, and a commit in between would make the state go back. So the function changes only a draft,
+// which is released when the function reaches a call without a checkpoint, or returns.
+type publisher struct {
+	activation       *activation
+	draft, released  publication
+	hasReleased      bool
+	hasPassedReplies bool // the replay has repeated the last Answer that the stored state includes
+	syncedReplyCount int  // the number of released replies for which the syncer has been woken
+}
+
+type publication struct {
+	state      *payload
+	replies    []request // only their Signal and their answer are set
+	lastSignal int64     // the number of the signal that the latest Answer has handled
+	// isStateOlder means that the run has a state, but has not called SetState since the latest Answer took its request. The reply is then
+	// held back briefly, because the function may call SetState after a quick step. Otherwise the caller of Ask could get the reply, and then
+	// read a state that does not reflect its request.
+	isStateOlder bool
+}
+
+// beginAnswer is called before the function of an Answer.
+func (p *publisher) beginAnswer() {
+	p.activation.locked(func() { p.draft.isStateOlder = p.draft.state != nil || p.activation.initial.Published != nil })
+}
+
+// addReply records the result of an Answer, whose signal has the given number.
+//
+// A request's checkpoint is stored before its reply. After a crash between the two, the replay computes the reply again.
+func (p *publisher) addReply(c *Context, number int64, reply any) {
+	a, q := p.activation, request{Signal: number}
+	isOpen := func(q request) bool { return q.Signal == number && !q.IsAnswered() }
+	mayBeAwaited := number > a.initial.LastSignal || slices.ContainsFunc(a.initial.Requests, isOpen)
+	if mayBeAwaited {
+		var err error
+		if q.Reply, err = a.encodeUntyped(c.RunID(), "reply", reply, maxStateOrReplyBytes); err != nil {
+			q.Failure, q.Error = runformat.ReplyInvalid, shorten(toStorableText(err.Error()), maxDecodeErrorBytes)
+		}
+	}
+	a.locked(func() {
+		if mayBeAwaited {
+			p.draft.replies = append(p.draft.replies, q)
+		}
+		p.draft.lastSignal, p.hasPassedReplies = number, p.hasPassedReplies || number == a.initial.PublishedAfter
+		if len(c.path) > 0 && p.hasReleased { // a branch may end without another call, while its siblings wait for days
+			p.releaseLocked(false)
+		}
+	})
+}
+
+// releaseLocked lets commits store the draft. It holds the draft back if the replay has stopped before the last Answer that has replied, as
+// at a call that a deploy has added. Otherwise Engine.State would go back to a state from before that reply. The draft is released anyway
+// if the function has succeeded, has a new reply, or has reached all calls at which the run last stopped.
+func (p *publisher) releaseLocked(hasSucceeded bool) {
+	a := p.activation
+	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()
+	if p.hasReleased = true; !isBehind || hasSucceeded || len(p.draft.replies) > 0 {
+		p.released = p.draft
+		p.syncRepliesLocked()
+	}
+}
+
+// syncRepliesLocked wakes the syncer to commit new replies if a step is executing, so that Ask does not wait for a slow step. If no step is
+// executing, the run usually suspends at once, and that commit stores the replies.
+func (p *publisher) syncRepliesLocked() {
+	if a := p.activation; len(a.attempts.running) > 0 && len(p.released.replies) > p.syncedReplyCount && !p.released.isStateOlder {
+		p.syncedReplyCount = len(p.released.replies)
+		a.syncer.wake()
+	}
+}
+
+// saveReplies commits the activation's progress if a released reply is not stored yet. It does nothing while isStateOlder is set. The
+// periodic commit of the watcher, or the activation's final commit, then stores the reply and the state together.
+func (p *publisher) saveReplies() error {
+	isNew := func(q request) bool { return !q.IsAnswered() && p.releasedReplyLocked(q) >= 0 }
+	return p.activation.saveProgressUnless(func(r *run) (skips bool) {
+		p.activation.locked(func() { skips = p.released.isStateOlder || !slices.ContainsFunc(r.Requests, isNew) })
+		return skips
+	})
+}
+
+// releasedReplyLocked returns the index of the reply to q in p.released.replies, or -1.
+func (p *publisher) releasedReplyLocked(q request) int {
+	return slices.IndexFunc(p.released.replies, func(reply request) bool { return reply.Signal == q.Signal })
+}
+
+// applyLocked writes the state and the answers into r, and reports whether any is new. Call it after signalState.applyLocked.
+func (p *publisher) applyLocked(r *run) (hasChanged bool) {
+	a := p.activation
+	if state := p.released.state; state != nil {
+		hasChanged = !reflect.DeepEqual(r.Published, state)
+		r.Published, r.PublishedAfter = state, p.released.lastSignal
+	}
+	var kept, answered []request
+	for _, q := range r.Requests {
+		if q.IsAnswered() {
+			kept = append(kept, q)
+		} else if answer, ok := p.answerLocked(r, q); ok {
+			answer.Key, answer.Name, answer.Signal, answer.AnsweredAt = q.Key, q.Name, q.Signal, a.now()
+			answered = append(answered, answer)
+		} else if q.Signal > a.initial.LastSignal || a.initial.IsUnread(q) || a.history.HasConsumed(q.Signal) {
+			kept = append(kept, q) // any other request was taken by an earlier generation, so no replay can answer it
+		}
+	}
+	hasChanged = hasChanged || len(kept) < len(r.Requests)
+	r.Requests = evictAnswers(append(kept, answered...), a.now)
+	return hasChanged
+}
+
+// answerLocked returns this activation's answer to q, if any. If the payload did not decode, it drops the signal from r. A deploy could
+// otherwise apply a request for which Ask has returned ErrInvalid.
+func (p *publisher) answerLocked(r *run, q request) (_ request, ok bool) {
+	if i := p.releasedReplyLocked(q); i >= 0 {
+		return p.released.replies[i], true
+	}
+	cause := p.activation.signals.decodeErrors[q.Signal]
+	if ok = cause != "" && r.IsUnread(q); ok {
+		r.dropSignal(slices.IndexFunc(r.Signals, func(s signal) bool { return s.Number == q.Signal }))
+	}
+	return request{Failure: runformat.RequestRejected, Error: cause}, ok
+}
+
+const (
+	minKeptAnswers       = 100
+	minAnswerAge         = time.Minute
+	maxKeptAnswerBytes   = 1 << 20
+	requestOverheadBytes = 100
+)
+
+// evictAnswers removes the oldest answered requests, once the replies exceed the limits on their size, or on their count and age. The
+// answered requests must be sorted by the time of their answers.
+func evictAnswers(requests []request, now func() time.Time) []request {
+	count, size := 0, 0
+	for i, q := range slices.Backward(requests) {
+		if q.IsAnswered() {
+			count, size = count+1, size+requestOverheadBytes+len(q.Key)+len(q.Name)+len(q.Error)+q.Reply.Size()
+			if size > maxKeptAnswerBytes || count > minKeptAnswers && now().Sub(q.AnsweredAt) > minAnswerAge {
+				return append(slices.DeleteFunc(requests[:i+1], request.IsAnswered), requests[i+1:]...)
+			}
+		}
+	}
+	return requests
+}
+
+// isStoredIn reports whether r has the released state and all answers.
+func (p *publisher) isStoredIn(r *run) bool {
+	p.activation.stateMu.Lock()
+	defer p.activation.stateMu.Unlock()
+	saved := *r
+	p.activation.signals.applyLocked(&saved)
+	return !p.applyLocked(&saved)
+}
+
+// requestsAfterRerun returns the requests for the run that replaces r. A request that r has not read is marked as failed, because the new
+// run does not get its signal.
+func (r *run) requestsAfterRerun(now time.Time) []request {
+	var unread []request
+	for _, q := range r.Requests {
+		if r.IsUnread(q) {
+			q.Failure, q.AnsweredAt = runformat.RequestUnread, now
+			unread = append(unread, q)
+		}
+	}
+	return append(slices.DeleteFunc(slices.Clone(r.Requests), r.IsUnread), unread...)
 }

@@ -1,6 +1,9 @@
 package flow
 
 import (
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -10,7 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file changes a run's tickets. Each change replaces r.Tickets with a new slice, because copies of the run may share the old one.
+// This section changes a run's tickets. Each change replaces r.Tickets with a new slice, because copies of the run may share the old one.
 
 type ticket = runformat.IssuedTicket
 
@@ -130,3 +133,204 @@ func (r *run) heldLimits(queue string) []string {
 }
 
 func limitNameWithQueue(queue, limit string) string { return queue + "/" + limit }
+
+// ticketChanges holds what an activation has done to the run's tickets. It holds changes instead of a copy, because a limit may admit
+// tickets at the same time, and a commit must not overwrite that. activation.stateMu guards the fields.
+type ticketChanges struct {
+	activation             *activation
+	requestedByCall        map[string]ticket // the new tickets of steps, by checkpoint name; they may not be stored yet
+	releasedIDs, begunIDs  map[string]bool   // the IDs of the released tickets, and of those whose work has begun
+	reachedStepsWithTicket map[string]bool   // the steps with a Ticket that the replay has reached
+	branchesAwaitingSlots  int               // the branches that are parked for a slot
+
+	storedByCall    map[string]ticket // a cache of the run's tickets by checkpoint name; storedAtVersion is the version that they come from
+	storedAtVersion int64
+}
+
+// applyLocked writes the activation's changes into the tickets of r.
+func (tc *ticketChanges) applyLocked(r *run) {
+	if len(r.Tickets)+len(tc.requestedByCall) == 0 {
+		return
+	}
+	r.dropTickets(func(t ticket) bool {
+		return tc.releasedIDs[t.ID] || isStepTicket(t) && tc.activation.history.Get(t.Call) != nil
+	})
+	missing := maps.Clone(tc.requestedByCall)
+	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return tc.activation.history.Get(call) != nil })
+	doubtsWaits := !tc.haveAllProcessesObeyedTickets()
+	for i, t := range r.Tickets {
+		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requestedByCall[t.Call].ID {
+			r.Tickets[i].MayHaveBegun = true
+		}
+		if delete(missing, t.Call); tc.begunIDs[t.ID] {
+			r.Tickets[i].State = runformat.TicketBegun
+		}
+	}
+	r.Tickets = slices.AppendSeq(r.Tickets, maps.Values(missing))
+}
+
+// newerCodeGracePeriod is how long a run may be blocked for lack of newer code before it counts as failing, and its steps lose their
+// tickets. During a deploy, an engine with the new code takes the run sooner than that.
+const newerCodeGracePeriod = time.Minute
+
+// dropUnusedLocked removes the tickets of steps that the function no longer reaches, which would otherwise hold slots forever.
+func (tc *ticketChanges) dropUnusedLocked(r *run, hasEnded bool) {
+	a := tc.activation
+	bug, _ := a.failure.(*bugError)
+	blocked := a.initial.Blocked
+	if bug != nil && bug.needsNewerCode && (!blocked.Pending || a.now().Sub(blocked.Since) < newerCodeGracePeriod) {
+		return
+	}
+	isReplayComplete := a.failure == nil
+	r.dropTickets(func(t ticket) bool {
+		return isStepTicket(t) && (hasEnded || isReplayComplete && !tc.reachedStepsWithTicket[t.Call])
+	})
+}
+
+// save commits the changes to the tickets, unless the stored run already has them.
+func (tc *ticketChanges) save() error {
+	return tc.activation.view.commitIf(func(r *run) bool {
+		before := r.Tickets
+		tc.activation.locked(func() { tc.applyLocked(r) })
+		return !slices.Equal(before, r.Tickets)
+	})
+}
+
+// requeueForSlot makes a run wait for its slot again. An earlier release, which ignores tickets, has woken it and may have executed it.
+func (a *activation) requeueForSlot() error {
+	r, own := a.initial, newTicket(a.initial.Ticket, "", a.now())
+	before := r.Tickets
+	own.MayHaveBegun = true
+	r.enqueue(own)
+	_, err := a.runs.Commit(a.ctx, r, mongostore.Changes{Acks: []mongostore.Entry{a.event}})
+	a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+	return err
+}
+
+// markBegun notes that the work of a rate-limited ticket begins now, and commits that in the background. Waiting for a slow commit could
+// delay the work into the rate limit's next period, and that period would then have too many starts.
+func (tc *ticketChanges) markBegun(t ticket) {
+	if t.IsRated && t.State != runformat.TicketBegun {
+		tc.activation.locked(func() { tc.begunIDs = withKey(tc.begunIDs, t.ID, true) })
+		tc.activation.syncer.wake()
+	}
+}
+
+// beginActivation updates a run's tickets before its function is called, and makes sure that this engine assigns the slots of limits.
+func (tc *ticketChanges) beginActivation() error {
+	a := tc.activation
+	_ = a.startServingLimits() // it fails only for a queue whose name is too long to have limits
+	// Each commit records that no step with a waiting ticket has begun. Commit now, so that a cancellation can skip such steps after a crash.
+	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) {
+		err := a.view.commitIf(func(r *run) bool {
+			a.locked(func() { tc.applyLocked(r) })
+			return true
+		})
+		if err != nil && !errors.Is(err, mongostore.ErrTooLarge) {
+			return err
+		}
+	}
+	if own, _ := a.initial.OwnTicket(); a.checkRegistrations() == nil {
+		tc.markBegun(own)
+	}
+	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // the syncer frees any slot that a completed step has kept after a crash
+		a.syncer.wake()
+	}
+	return nil
+}
+
+// validateAndNoteStepTicket checks a step's Ticket, and notes that the function still reaches the step, so that its ticket is kept.
+func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
+	if s.Ticket == (Ticket{}) {
+		return
+	}
+	a := c.activation
+	c.blockIfInvalid("step "+s.name, a.validateTicket("StepOptions.Ticket", s.Ticket))
+	// Reject a limit in which the run or an ancestor holds a slot. Such runs could take all its slots, and their steps would wait forever.
+	if slices.Contains(a.initial.heldLimits(a.name), limitNameWithQueue(a.name, s.Ticket.Limit)) {
+		reason := fmt.Sprintf("must not be %q, in which the run or an ancestor holds a slot", s.Ticket.Limit)
+		c.blockIfInvalid("step "+s.name, invalid("StepOptions.Ticket.Limit", reason))
+	}
+	a.locked(func() { tc.reachedStepsWithTicket = withKey(tc.reachedStepsWithTicket, s.checkpointName, true) })
+}
+
+// ticketOf returns the step's ticket in r or in a newer version of the run. It returns the zero ticket if the step has none.
+func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
+	if r.Tickets == nil && s.Ticket == (Ticket{}) {
+		return ticket{}
+	}
+	tc.activation.stateMu.Lock()
+	defer tc.activation.stateMu.Unlock()
+	if r.Version > tc.storedAtVersion {
+		tc.storedByCall, tc.storedAtVersion = make(map[string]ticket, len(r.Tickets)), r.Version
+		for _, t := range r.Tickets {
+			tc.storedByCall[t.Call] = t
+		}
+	}
+	if t, ok := tc.storedByCall[s.checkpointName]; ok && !tc.releasedIDs[t.ID] {
+		return t
+	}
+	return tc.requestedByCall[s.checkpointName]
+}
+
+// haveAllProcessesObeyedTickets reports whether it is certain that no earlier release, which ignores tickets, has begun a step.
+func (tc *ticketChanges) haveAllProcessesObeyedTickets() bool {
+	a := tc.activation
+	respected := a.initial.TicketsRespected
+	return a.clean.beganClean || respected.Version == a.initial.Version && a.isPriorAttemptCountKnownToBe(respected.Attempt)
+}
+
+// provesStepHasNotBegun reports whether the step has been waiting for its slot, so that no crashed process can have begun it.
+func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
+	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
+}
+
+// ticketMatchesStep reports whether t has the step's limit and key, and at least its cost. It ignores the priority, so a waiting step keeps
+// its place in the queue if a deploy changes only the priority.
+func ticketMatchesStep(t ticket, s *step) bool {
+	return t.Limit == s.Ticket.Limit && t.Key == s.Ticket.Key && limits.CostOf(t.ID) >= s.Ticket.Cost
+}
+
+// release frees the slot of t or ends its wait, unless t is zero. The syncer commits that at once, so that freeing the slot need not wait
+// for a slow branch.
+func (tc *ticketChanges) release(t ticket) {
+	if t.ID == "" {
+		return
+	}
+	tc.activation.locked(func() {
+		if requested, ok := tc.requestedByCall[t.Call]; ok {
+			tc.releasedIDs = withKey(tc.releasedIDs, requested.ID, true)
+			delete(tc.requestedByCall, t.Call)
+		}
+		tc.releasedIDs = withKey(tc.releasedIDs, t.ID, true)
+	})
+	tc.activation.syncer.wake()
+}
+
+// replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy changed the options.
+func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
+	a := c.activation
+	if tc.release(old); s.Ticket == (Ticket{}) {
+		c.stopIf(tc.save()) // commit the release first: after a crash, a ticket that still waits would suggest that the step never began
+		return
+	}
+	t := newTicket(runformat.Ticket(s.Ticket), s.checkpointName, a.now())
+	t.MayHaveBegun = !c.cancelGuard.allowsCancel()
+	a.locked(func() { tc.requestedByCall = withKey(tc.requestedByCall, t.Call, t) })
+}
+
+// awaitSlot parks the branch until changed is closed or the branch must stop. The ticket records the wait, so no pending call is needed.
+func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{}) {
+	a := c.activation
+	// If a crashed process may have begun the step, record that. Otherwise a later activation could cancel the step and hide its effect.
+	s.state.Interrupted = s.state.Interrupted || !c.cancelGuard.allowsCancel()
+	a.locked(func() {
+		a.calls.setLocked(s.checkpointName, s.state)
+		tc.branchesAwaitingSlots++
+	})
+	defer a.locked(func() { tc.branchesAwaitingSlots-- })
+	a.syncer.wake()
+	if !c.park(parkedForBackoffOrSlot, changed, time.Time{}) {
+		c.stop()
+	}
+}

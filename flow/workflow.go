@@ -2,7 +2,20 @@ package flow
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Workflow is a registered function with input In and result Out. It is safe for concurrent use.
@@ -94,4 +107,380 @@ func asContinueAsNew(err error) (first *continueAsNewError) {
 // Handle returns the handle of the workflow's run with the given ID. It does not check that the run exists.
 func (w *Workflow[In, Out]) Handle(id string) *Handle[Out] {
 	return &Handle[Out]{engine: w.engine, workflow: w.name, id: id}
+}
+
+// StartOptions configures a new run.
+type StartOptions struct {
+	// Labels let Engine.List find the run. They have the limits of mongostore.Labeled.
+	Labels map[string]string
+	// Ticket makes the run wait for a slot of a limit before its function is called. The run holds the slot until it finishes,
+	// also while it is suspended and across ContinueAsNew.
+	Ticket Ticket
+	// At delays the run until this time, by Config.Clock. It must be before the year 10000. A delayed run is WAITING. It stores
+	// signals, but takes its Ticket only at this time. Engine.Cancel finishes it without calling its function.
+	At time.Time
+	// Timeout cancels the run, as Engine.Cancel does, this long after it may begin: after its start, At or the admission of its
+	// Ticket, whichever is last. Time that the run then waits for a worker counts. The deadline applies once, so the function
+	// has unlimited time to compensate. Zero means no limit, and a negative value is invalid.
+	Timeout time.Duration
+	// Rerun makes Start replace a finished run with the same ID, so the ID has at most one unfinished run. The new run has the
+	// new input and options, no checkpoints and new idempotency keys. It keeps the signal keys, and continues the stream.
+	// A child cannot be rerun.
+	Rerun bool
+}
+
+// validateStartOptions checks o. field is the prefix of the field name in an error, such as "StartOptions".
+func (e *Engine) validateStartOptions(field string, o StartOptions) error {
+	begin := e.now()
+	if o.At.After(begin) {
+		begin = o.At
+	}
+	switch {
+	case o.At.After(e.now()) && !document.FitsTime(roundUpForTimer(o.At)):
+		return invalid(field+".At", "must be before the year 10000")
+	case o.Timeout < 0:
+		return invalid(field+".Timeout", fmt.Sprintf("must not be negative, got %v", o.Timeout))
+	case o.Timeout > 0 && !document.FitsTime(roundUpForTimer(begin.Add(o.Timeout))):
+		return invalid(field+".Timeout", "must end before the year 10000")
+	}
+	return cmp.Or(e.userStore.ValidateLabels(field+".Labels", o.Labels), e.validateTicket(field+".Ticket", o.Ticket))
+}
+
+// applyOptions copies o into a run that is not stored yet.
+func (r *run) applyOptions(o StartOptions) {
+	r.Labels, r.Ticket, r.Timeout = maps.Clone(o.Labels), runformat.Ticket(o.Ticket), o.Timeout
+	r.FirstOptions = runformat.FirstOptions{ValidIn: r.Generation, Labels: r.Labels, Timeout: r.Timeout}
+	if !o.At.IsZero() {
+		r.StartAt = roundUpForTimer(o.At)
+	}
+}
+
+// Start stores a new run for an engine to execute. It is idempotent: if the workflow already has a run with this
+// ID, Start returns its handle and ignores in. That holds even for a finished run, unless StartOptions.Rerun is set. Start
+// joins an open transaction in ctx. It stores the result of Config.Carry for StepInfo.Carried. opts takes at most one value.
+//
+// Start silently misses a transaction of version 1 of the MongoDB driver; see docs/servers.md#version-1-of-the-driver.
+//
+// Returns ErrExists if another workflow of the queue has a run with this ID.
+// Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if in exceeds 4 MiB when encoded.
+// After ErrUnknownOutcome, repeat the call. With Rerun, that starts a second run if the first has finished meanwhile.
+func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ...StartOptions) (*Handle[Out], error) {
+	r, o, err := w.prepareRun(ctx, id, in, opts)
+	if err != nil {
+		return nil, err
+	}
+	if o.Rerun {
+		return w.startOrReplace(ctx, r, nil, "")
+	}
+	existing, err := w.engine.create(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	w.engine.nudgeLimitAfterStart(ctx, r.Ticket)
+	h := w.Handle(id)
+	if existing == nil {
+		h.createdAt = time.Now()
+	}
+	return h, nil
+}
+
+// prepareRun checks the arguments of Start, and returns a run that is not stored yet.
+func (w *Workflow[In, Out]) prepareRun(ctx context.Context, id string, in In, opts []StartOptions) (*run, StartOptions, error) {
+	o, err := atMostOne(opts)
+	if err := cmp.Or(validateName("id", id), err, w.engine.validateStartOptions("StartOptions", o)); err != nil {
+		return nil, o, err
+	}
+	input, err := encodeInput[In](w.engine, id, in)
+	if err != nil {
+		return nil, o, err
+	}
+	r := w.engine.newRun(w.name, id, input)
+	r.applyOptions(o)
+	r.Carried = w.engine.userStore.Carry(ctx, id)
+	return r, o, nil
+}
+
+func (e *Engine) newRun(workflow, id string, input payload) *run {
+	state := runformat.State{GenerationState: e.newGeneration(input), StartedAt: e.now().Truncate(time.Millisecond)}
+	return &run{Header: mongostore.Header{ID: id, DefinitionID: workflow}, State: state}
+}
+
+// create stores r as a new run. If a run has the ID, create returns that run instead, with ErrExists if it is of another workflow.
+func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
+	var ch mongostore.Changes
+	r.beginOrDelay(&ch, q.clock.Now())
+	r.setCleanVersion(true)
+	for {
+		_, conflict := q.runs.Commit(ctx, r, ch)
+		if !errors.Is(conflict, mongostore.ErrExists) {
+			return nil, conflict
+		}
+		existing = new(run)
+		switch err := q.runs.Load(ctx, r.ID, existing); {
+		case errors.Is(err, mongostore.ErrNotFound): // the other run was deleted meanwhile, so try again
+		case err != nil:
+			return nil, err
+		case existing.DefinitionID != r.DefinitionID:
+			return existing, existing.otherWorkflowError(conflict)
+		default:
+			return existing, nil
+		}
+	}
+}
+
+func (r *run) otherWorkflowError(conflict error) error {
+	return fmt.Errorf("flow: the ID belongs to a run of workflow %q: %w", r.DefinitionID, conflict)
+}
+
+// This section delays a run until StartOptions.At.
+
+// beginOrDelay suspends a new run until its StartAt. If that time has come, it makes the run due, or queues it for a slot.
+func (r *run) beginOrDelay(ch *mongostore.Changes, now time.Time) {
+	if !r.StartAt.After(now) {
+		r.endDelay(ch, now)
+		return
+	}
+	if r.Ticket.Limit == "" {
+		r.startDeadline(r.StartAt)
+	}
+	r.Status, r.Outcome, r.ActivePath = runformat.Waiting, "", runformat.StartCall
+	ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: wakeTimerPath, FireAt: r.StartAt})
+}
+
+func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
+	r.StartAt = time.Time{}
+	r.activateOrEnqueue(ch, now)
+}
+
+func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
+
+// wasWokenBeforeStartTime reports whether the run was woken before StartAt and has made no call. Cancel in an earlier release does that.
+func (a *activation) wasWokenBeforeStartTime() bool {
+	r := a.initial
+	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.isPriorAttemptCountKnownToBe(0) && a.history.Count()+len(r.Calls) == 0
+}
+
+// resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees any slots
+// left by a previous run with the same ID. No step can still be using those slots, because this activation holds the lease.
+func (a *activation) resetToUnstarted() error {
+	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
+	before := r.Tickets
+	_ = r.applyExternalChange(func() error {
+		r.dropTickets(func(ticket) bool { return true })
+		r.HasOldTickets, r.Deadline = false, time.Time{}
+		// If SignalWithStart was called after Cancel, its caller expects a run to handle the signal, so drop the cancellation.
+		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) {
+			r.clearCancellation()
+		}
+		r.beginOrDelay(&ch, a.now())
+		r.finishIfCancelledBeforeStart(&ch)
+		return nil
+	})
+	_, err := a.runs.Commit(a.ctx, r, ch)
+	if a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
+		a.announceFinishedRun(a.queue, r)
+	}
+	return err
+}
+
+// Handle refers to the run with an ID, and after StartOptions.Rerun to the run that has replaced it. It is safe for concurrent use.
+type Handle[Out any] struct {
+	engine       *Engine
+	workflow, id string
+	createdAt    time.Time // zero unless Start has just created the run
+	minVersion   int64     // Result ignores a finished run below this version, which Rerun or SignalWithStart has replaced
+}
+
+// Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at once. Otherwise it
+// polls; see docs/flow-reference.md#polling-for-results. It keeps waiting while the server is unavailable.
+//
+// Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
+// If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.
+// If the run was RETRYING or could not be read when ctx ended, ctx's error is wrapped with the cause of that problem.
+// Returns ErrNotFound if the run does not exist, and ErrDamaged if its result does not decode.
+// Returns ErrInvalid if the run belongs to another workflow, or ctx has an open transaction. It also does so
+// inside a step, where waiting could occupy every worker; use RunChild there.
+func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
+	r, err := h.awaitFinished(ctx)
+	switch {
+	case err != nil:
+		return out, err
+	case r.DefinitionID != h.workflow:
+		return out, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, h.workflow))
+	case r.Status == runformat.Failed:
+		code, text := decodeFailure(r.Outcome)
+		return out, &WorkflowError{RunID: r.ID, Workflow: r.DefinitionID, Message: text, code: code}
+	case r.Status == runformat.Cancelled && r.TimedOut:
+		return out, fmt.Errorf("%w: run %q timed out (%w)", ErrCancelled, r.ID, ErrTimeout)
+	case r.Status == runformat.Cancelled:
+		return out, fmt.Errorf("%w: run %q", ErrCancelled, r.ID)
+	}
+	if out, err = decodeAs[Out](h.engine, r.Result); err != nil {
+		return out, &mongostore.DamagedError{ExecutionID: r.ID, Field: "result", Reason: err.Error()}
+	}
+	return out, nil
+}
+
+func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
+	ctx, err := validateWaitForRun(ctx, h.id)
+	if err != nil {
+		return nil, err
+	}
+	isOver := func(r *run) bool { return r.DefinitionID != h.workflow || runformat.IsFinished(r.Status) }
+	w, unregister := h.engine.waiters.register(h.id, func(r *run) bool { return r.Version >= h.minVersion && isOver(r) })
+	defer unregister()
+	ctx = mongox.MarkRetried(ctx)
+	load := func() (*run, error) {
+		r := new(run)
+		return r, h.engine.runs.Load(ctx, h.id, r)
+	}
+	return h.engine.await(ctx, w, h.createdAt, earlyResultPollInterval, load, isOver)
+}
+
+// runWaiter is a call of Result or Ask. It polls its run, and also receives the run if this engine commits the awaited change.
+type runWaiter struct {
+	runID     string
+	isAwaited func(*run) bool
+	committed chan *run
+	sendTurn  chan struct{} // shared by the waiters of a run; it holds a value while one of them sends a request
+}
+
+type runWaiters struct {
+	mu   sync.Mutex
+	byID map[string][]*runWaiter
+}
+
+func (all *runWaiters) register(id string, isAwaited func(*run) bool) (w *runWaiter, unregister func()) {
+	w = &runWaiter{runID: id, isAwaited: isAwaited, committed: make(chan *run, 1), sendTurn: make(chan struct{}, 1)}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.byID = withKey(all.byID, id, append(all.byID[id], w))
+	w.sendTurn = all.byID[id][0].sendTurn
+	return w, func() {
+		all.mu.Lock()
+		defer all.mu.Unlock()
+		if all.byID[id] = slices.DeleteFunc(all.byID[id], func(other *runWaiter) bool { return other == w }); len(all.byID[id]) == 0 {
+			delete(all.byID, id)
+		}
+	}
+}
+
+func (all *runWaiters) countRuns() int {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return len(all.byID)
+}
+
+// notify passes r to its waiters without copying it, so the caller must not change r afterwards.
+func (all *runWaiters) notify(r *run) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, w := range all.byID[r.ID] {
+		if w.isAwaited(r) {
+			wait.TrySend(w.committed, r)
+		}
+	}
+}
+
+const (
+	minResultPollInterval = 20 * time.Millisecond
+	maxResultPollInterval = time.Second
+
+	// A worker in another process often responds within earlyPollPeriod of Start or Ask, but hardly within two early intervals.
+	// The intervals are multiplied by the number of awaited runs, so that a busy engine polls no more often.
+	earlyPollPeriod         = 50 * time.Millisecond
+	earlyResultPollInterval = 4 * time.Millisecond
+	earlyReplyPollInterval  = 2 * time.Millisecond // a reply needs fewer writes than a run
+)
+
+// await returns the first version of w's run for which isOver reports true. writtenAt is when this engine stored the run or the request.
+func (e *Engine) await(
+	ctx context.Context, w *runWaiter, writtenAt time.Time, earlyInterval time.Duration, load func() (*run, error), isOver func(*run) bool,
+) (*run, error) {
+	began, poll := time.Now(), time.NewTimer(0)
+	nextPollAfter := func(now time.Time) time.Time {
+		return nextPollTime(now, now.Sub(began), shortestPollInterval(now.Sub(writtenAt), earlyInterval, e.waiters.countRuns()))
+	}
+	if earliest := writtenAt.Add(2 * earlyInterval); earliest.After(began) {
+		poll.Reset(time.Until(nextPollAfter(earliest)))
+	}
+	defer poll.Stop()
+	var backoff mongox.Backoff
+	for lastProblem := ""; ; {
+		var r *run
+		var err error
+		select {
+		case <-ctx.Done():
+			return nil, wait.WithLastProblem(ctx.Err(), lastProblem)
+		case r = <-w.committed:
+		case <-poll.C:
+			// While this engine executes the run, it notifies w. Poll after a second anyway, in case the activation has stalled.
+			if _, isHere := e.activationsByRunID.Load(w.runID); !isHere || time.Since(writtenAt) >= maxResultPollInterval {
+				r, err = load()
+			}
+			poll.Reset(backoff.Delay(err, time.Until(nextPollAfter(time.Now()))))
+		}
+		switch {
+		case runlog.IsFinalReadError(err):
+			return nil, err
+		case r == nil, ctx.Err() != nil && err != nil:
+		case err != nil:
+			lastProblem = err.Error()
+		case isOver(r):
+			return r, nil
+		default:
+			lastProblem = r.Outcome
+		}
+	}
+}
+
+func shortestPollInterval(sinceWrite, earlyInterval time.Duration, awaitedRuns int) time.Duration {
+	if sinceWrite < earlyPollPeriod {
+		return min(time.Duration(awaitedRuns)*earlyInterval, minResultPollInterval)
+	}
+	return minResultPollInterval
+}
+
+// nextPollTime returns the time of the next poll: now plus about a tenth of the time waited. It rounds that time, so that concurrent
+// waiters poll at the same moment and share one read. Callers that start another run after each result then also start together, so the
+// writes of those runs can be batched too.
+func nextPollTime(now time.Time, waited, shortest time.Duration) time.Time {
+	interval := min(max(waited/10, shortest), maxResultPollInterval)
+	unit := maxResultPollInterval
+	for unit > interval {
+		unit /= 2
+	}
+	return now.Add(now.Add(interval).Round(max(unit, shortest)).Sub(now)) // Round drops the reading of the monotonic clock
+}
+
+type sharedLoad struct {
+	done chan struct{} // closed once the other fields are set
+	run  run
+	err  error
+}
+
+// loadShared loads a run, or joins a load in flight. Otherwise each of 1,000 callers of Ask would decode all 1,000 requests at each poll.
+func (e *Engine) loadShared(ctx context.Context, id string) (*run, error) {
+	stored, isInFlight := e.loadsByRunID.LoadOrStore(id, &sharedLoad{done: make(chan struct{})})
+	load := stored.(*sharedLoad)
+	if !isInFlight {
+		go func() {
+			load.err = e.runs.Load(context.WithoutCancel(ctx), id, &load.run)
+			e.loadsByRunID.Delete(id)
+			close(load.done)
+		}()
+	}
+	select {
+	case <-load.done:
+		return &load.run, load.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func validateWaitForRun(ctx context.Context, id string) (context.Context, error) {
+	if ctx.Value(stepContextKey{}) != nil {
+		return nil, invalid("ctx", "belongs to a step, which must not wait for a run; use RunChild or Signal")
+	}
+	return validateIDAndContext(ctx, id)
 }

@@ -123,7 +123,7 @@ func isRunOfUser(text json.RawMessage) bool {
 }
 
 // savedRuns is the part of a flow.Engine that SaveRuns and CheckRuns use. The methods are documented on their implementations, in
-// saved_runs.go of package flow.
+// hooks.go of package flow.
 type savedRuns interface {
 	ReadUnfinished(ctx context.Context) ([]any, error)
 	CheckSaved(ctx context.Context, text []byte) error

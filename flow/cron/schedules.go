@@ -39,7 +39,7 @@ type Schedules struct {
 }
 
 // engineSupport is the part of a flow.Engine that this package needs beyond the public API. The methods are documented on their
-// implementations, in cron_support.go of package flow.
+// implementations, in hooks.go of package flow.
 type engineSupport interface {
 	Logger() *slog.Logger
 	HasWorkflow(w any) bool

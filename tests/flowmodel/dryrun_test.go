@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// This file states the rules in flow/dryrun_plan.go: the extra calls that a cancelled run may make after a dry run has missed a call that a
+// This file states the rules in flow/dryrun.go: the extra calls that a cancelled run may make after a dry run has missed a call that a
 // deploy removed. Calls that a deploy added need no such reason. Unless a function locks j.mu itself, j.mu must be held.
 
 const maxCallsAfterFailure, maxStepsAfterMissedStop, maxStepsAfterBoth = 5, 20, 1000

@@ -8,17 +8,17 @@ var flowEdits = []Edit{
 		New: "_ = time.Now",
 	},
 	{
-		Rule: "flow: actions: the function is called again after an undo", File: "flow/execute.go",
+		Rule: "flow: actions: the function is called again after an undo", File: "flow/activation.go",
 		Old: "if a.initial.IsUndoing() {",
 		New: "if false {",
 	},
 	{
-		Rule: "flow: actions: Keep covers actions that the replay has not passed", File: "flow/action_keep.go",
+		Rule: "flow: actions: Keep covers actions that the replay has not passed", File: "flow/action.go",
 		Old: "slices.DeleteFunc(c.passedActions,",
 		New: "slices.DeleteFunc(openSteps(a.actions()),",
 	},
 	{
-		Rule: "flow: actions: Keep returns without a read of the lease", File: "flow/action_keep.go",
+		Rule: "flow: actions: Keep returns without a read of the lease", File: "flow/action.go",
 		Old: "c.storeForNextLeaseHolder(cp)",
 		New: "c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))",
 	},
@@ -38,17 +38,17 @@ var flowEdits = []Edit{
 		New: "hasState && call.Pending && isWaitName(name)",
 	},
 	{
-		Rule: "flow: strict: an input may lose a member", File: "flow/strict_values.go",
+		Rule: "flow: strict: an input may lose a member", File: "flow/strict.go",
 		Old: "if a := c.activation; a.values != nil {",
 		New: "if a := c.activation; false {",
 	},
 	{
-		Rule: "flow: strict: an undo gets an input that has lost a member", File: "flow/strict_values.go",
+		Rule: "flow: strict: an undo gets an input that has lost a member", File: "flow/strict.go",
 		Old: "if a.values == nil || !a.history.HasActions() {",
 		New: "if a.values == nil || a.initial.IsUndoing() {",
 	},
 	{
-		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/signal_guard.go",
+		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/signal.go",
 		Old: "s.Number < cause.FirstLaterSignal",
 		New: "s.Number <= cause.FirstLaterSignal",
 	},
@@ -138,7 +138,7 @@ var flowEdits = []Edit{
 		New: "if false && keepsSlots {",
 	},
 	{
-		Rule: "flow: strict: a signal may lose a member that the run has read", File: "flow/strict_values.go",
+		Rule: "flow: strict: a signal may lose a member that the run has read", File: "flow/strict.go",
 		Old: "lostMemberBug(a, cp.Read, v",
 		New: "lostMemberBug(a, payload{}, v",
 	},
@@ -155,7 +155,7 @@ var flowEdits = []Edit{
 		New: "if false && state.HasChanged {",
 	},
 	{
-		Rule: "flow: an activation does not recheck its run after reading the checkpoints", File: "flow/activation_load.go",
+		Rule: "flow: an activation does not recheck its run after reading the checkpoints", File: "flow/activation.go",
 		Old: "; !isNew {",
 		New: "; false && !isNew {",
 	},
@@ -170,12 +170,12 @@ var flowEdits = []Edit{
 		New: "",
 	},
 	{
-		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_notify.go",
+		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child.go",
 		Old: " && len(parent.failedCalls()) == 0",
 		New: "",
 	},
 	{
-		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child_wait.go",
+		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child.go",
 		Old: "if a.initial.WasResumed() {",
 		New: "if false {",
 	},
@@ -185,17 +185,17 @@ var flowEdits = []Edit{
 		New: "",
 	},
 	{
-		Rule: "flow: a shutdown discards a permanent error", File: "flow/attempt.go",
+		Rule: "flow: a shutdown discards a permanent error", File: "flow/step.go",
 		Old: " && mayStemFromShutdown(err):",
 		New: ":",
 	},
 	{
-		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal_receive.go",
+		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal.go",
 		Old: "err := w.reader.check(a, s.Payload, isGuarded)",
 		New: "var err error; _ = isGuarded",
 	},
 	{
-		Rule: "flow: a late signal wins", File: "flow/signal_receive.go",
+		Rule: "flow: a late signal wins", File: "flow/signal.go",
 		Old: "if isLate(s.At) ||",
 		New: "if false ||",
 	},

@@ -241,7 +241,7 @@ type Family struct {
 type Payload struct {
 	JSON   string `json:"json,omitempty"`
 	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
-	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see flow/packing.go
+	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see flow/payload.go
 }
 
 // Size returns the bytes that count against a limit. It omits the leading white space that codec.MarkIntegers adds.
