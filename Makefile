@@ -54,14 +54,14 @@ PARALLEL = 6
 PROGRAMS = $$(( 2 + $$(getconf _NPROCESSORS_ONLN) ))
 
 # The slowest packages start first, so that none is left running alone at the end. Three packages have their own targets.
-list_packages = $$($(GO) list -e ./tests/flow ./tests/store ./outbox ./cmd/mongostore ./monitor ./... | grep -Ev '/tests/(faults|ordermodel|sharded)$$' | grep -E $(1))
+list_packages = $$($(GO) list -e ./flow ./tests/store ./outbox ./cmd/mongostore ./monitor ./... | grep -Ev '/tests/(faults|ordermodel|sharded)$$' | grep -E $(1))
 OTHER_PATTERN = '/(examples|scripts|internal/testenv|tests/(compat|docs|flowmodel|interop|mutation|scripts))(/|$$)'
 QUICK_PKGS    = $(call list_packages,-v $(OTHER_PATTERN))
 OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
 ALL_PKGS      = $(call list_packages,.)
 
 # The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
-RACE_PKGS = ./tests/flow ./tests/store ./tests/batching ./outbox . ./flow ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
+RACE_PKGS = ./flow ./tests/store ./tests/batching ./outbox . ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
 	$(addprefix ./internal/storage/,runner notify sequence readahead scanbound)
 
 # $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
@@ -206,7 +206,7 @@ test/core: ## run the tests of the stores and flow that depend most on the serve
 	@$(TOOLS)
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) \
 		-run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
-		$(TESTFLAGS) ./tests/store ./outbox ./tests/flow ./tests/commands ./internal/base/mongox ./internal/runs/runquery
+		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/base/mongox ./internal/runs/runquery
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
@@ -214,13 +214,13 @@ test/sharded: ## run the store contract, the outbox and flow suites and the test
 	@echo "mongostore: testing on sharded clusters (the first build takes minutes)"
 	@$(TOOLS)
 	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-contract -timeout 30m -parallel 6 -run TestContract $(TESTFLAGS) ./tests/store
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./tests/flow ./flow ./internal/runs/runquery
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-outbox -p 1 -timeout 30m -parallel 6 $(TESTFLAGS) ./outbox ./flow ./internal/runs/runquery
 	@$(WITHMONGO) -only sharded -memory -- $(DEFER_ELECTIONS) $(TEST) sharded -p 1 -timeout 30m -parallel 4 $(TESTFLAGS) ./tests/sharded ./examples/orders
 	@$(call run_elections,sharded,$(TESTFLAGS))
 
 test/sharded/quick: ## run the part of test/sharded whose commands differ most behind a router
 	@$(TOOLS)
-	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./tests/flow
+	@$(WITHMONGO) -only sharded -memory -- $(TEST) sharded-suites -short -p 1 -timeout 20m -parallel 6 -run 'TestContract/Sharded/^($(SHARDED_CONTRACT))$$|^($(SHARDED_OUTBOX)|$(SHARDED_FLOW))$$' ./tests/store ./outbox ./flow
 	@$(DEFER_ELECTIONS) $(TEST) sharded -short -timeout 20m -parallel 6 ./tests/sharded
 	@$(call run_elections,sharded,-short)
 
@@ -261,7 +261,7 @@ test/driver: ## run core tests with the newest driver, which go mod tidy selects
 	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
 	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
 	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/base/mongox ./internal/base/codec && \
-		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./tests/flow"
+		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
 
 .PHONY: cover cover/check
 cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent

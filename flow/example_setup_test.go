@@ -12,8 +12,6 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-func TestMain(m *testing.M) { mongotest.Main(m) }
-
 // exampleEngine returns an Engine with Options.Strict on an empty database.
 func exampleEngine() (e *flow.Engine, done func()) {
 	tb, done := mongotest.NewExampleTB()

@@ -23,7 +23,6 @@ func init() {
 	hook.EngineControl = func(engine any) any { return engineControl{engine.(*Engine)} }
 	hook.CronSupport = func(engine any) any { return cronSupport{engine.(*Engine)} }
 	hook.SavedRuns = func(engine any) any { return savedRuns{engine.(*Engine)} }
-	hook.EngineInternals = func(engine any) any { return exposeInternals(engine.(*Engine)) }
 }
 
 // engineControl implements runquery.Control and runquery.Signals for the command and the monitor, so that Engine need not export these
@@ -48,18 +47,6 @@ func (e engineControl) CancelIf(ctx context.Context, id, reason string, check fu
 		}
 		return r.finishedError()
 	})
-}
-
-type engineInternals = hook.Internals[mongostore.OutboxEntry]
-
-// exposeInternals gives the tests in tests/flow access to unexported parts of e. An export_test.go would not be visible to their package.
-func exposeInternals(e *Engine) engineInternals {
-	return engineInternals{
-		TimeSlice: &e.timeSlice, PipelineDelay: &e.pipelineDelay, ExtraWriteTime: &e.extraWriteTime,
-		StreamDelay: &e.streams.WriteDelay, StreamIdleAfter: &e.streams.IdleAfter, StreamMaxPause: &e.streams.MaxWritePause,
-		MaxHistoryCacheBytes: &e.histories.MaxBytes, Activate: e.activate, ReadVersions: e.readVersions,
-		CachedHistoryBytes: e.histories.Size, WaitingReaders: e.streams.WaitingReaders, MaxWatchInterval: &e.maxWatchInterval,
-	}
 }
 
 // cronSupport serves package cron, which lists its methods in the interface engineSupport.

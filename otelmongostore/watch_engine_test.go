@@ -104,7 +104,7 @@ func TestUnreadableQueueIsNotReportedAsHealthy(t *testing.T) {
 	require.Equal(t, map[string]map[attribute.Set]float64{"mongostore.flow.unreadable": {agents: 1}}, metrics)
 }
 
-// tests/flow explains the queries with 100,000 runs.
+// flow/engine_explain_test.go explains the queries with 100,000 runs.
 func TestWatchEngineReadsNoSleepingRun(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

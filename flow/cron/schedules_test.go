@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// This package has the slow tests of schedules. The others are in tests/flow.
+// This package has the slow tests of schedules. The others are in flow/hooks_cron_test.go.
 func TestMain(m *testing.M) {
 	searchTempDirForZones()
 	mongotest.Main(m)

@@ -34,8 +34,6 @@ var (
 	EngineControl func(engine any) (control any) // for package runquery
 	CronSupport   func(engine any) (support any) // for package cron
 	SavedRuns     func(engine any) (runs any)    // for package mongostoretest
-
-	EngineInternals func(engine any) (internals any) // for tests/flow
 )
 
 type keepSettingsKey struct{}
