@@ -251,6 +251,51 @@ func validateTimerOp(op TimerOp) error {
 	return validateOptionalText(".Path", op.Path)
 }
 
+func addAcksToCommit(c *document.Contents, acks []Entry) error {
+	for i, entry := range acks {
+		key, err := entryKeyOf(entry)
+		switch {
+		case err != nil:
+		case key.executionID != c.ID:
+			err = invalidFieldError("", fmt.Sprintf("cannot ack an entry of execution %q in a commit of execution %q", key.executionID, c.ID))
+		case key.leaseToken != "" && c.Acks.Token != "" && key.leaseToken != c.Acks.Token:
+			err = invalidFieldError(".Token", "must be the same in all acked entries: one commit cannot ack entries of different leases")
+		}
+		if err != nil {
+			return prefixErrorFieldWithIndex("Changes.Acks", i, err)
+		}
+		c.Acks.Token = cmp.Or(key.leaseToken, c.Acks.Token)
+		c.Acks.Keys = append(c.Acks.Keys, key.Key)
+		if key.Kind == document.Timers {
+			addTimerAck(c, key)
+		} else {
+			c.Acks.Seqs[key.Kind] = append(c.Acks.Seqs[key.Kind], key.Seq)
+		}
+	}
+	return nil
+}
+
+// addTimerAck makes a commit remove a fired timer, unless the commit itself reschedules or cancels the timer.
+func addTimerAck(c *document.Contents, key entryKey) {
+	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
+	if len(key.Names) > 1 {
+		acked.HarelField = key.Names[1]
+	}
+	for _, op := range c.Timers {
+		if op.Field == acked.Field {
+			return
+		}
+	}
+	for i, have := range c.Acks.Timers {
+		if have.Field == acked.Field && have.At == acked.At {
+			c.Acks.Timers[i].Carried, c.Acks.Timers[i].Leased = have.Carried || acked.Carried, have.Leased || acked.Leased
+			return
+		}
+		c.Acks.Ambiguous = c.Acks.Ambiguous || have.Field == acked.Field
+	}
+	c.Acks.Timers = append(c.Acks.Timers, acked)
+}
+
 // hashCommitContents hashes a commit's contents, so that the store can tell when a caller retries the same
 // commit. It ignores the order of fields, timers and acks, which is random if they come from Go maps.
 func hashCommitContents(c *document.Contents) [32]byte {
