@@ -1,21 +1,21 @@
 // Package store_test is the contract suite of the execution store. TestContract runs all
 // its topics. To run one topic: go test -run TestContract/Standalone/Commit ./tests/store
 //
-// Each topic is a file with an exercise function and a table of tests. Add a new test to the
-// first topic that matches:
+// Each topic is a file with an exercise function and a table of tests. The file's name begins with that of
+// the source file that it tests most. Add a new test to the first topic that matches:
 //
-//   - lost replies and unavailable servers: outcome_test.go for commits that the store resolves,
-//     outcomeunknown_test.go for commits that it cannot resolve, and the other outcome files for
+//   - lost replies and unavailable servers: commit_outcome_test.go for commits that the store resolves,
+//     commit_outcome_unknown_test.go for commits that it cannot resolve, and the other outcome files for
 //     other calls, driver retries and lossy networks
-//   - damaged documents: damagedfields_test.go for calls on one document, damaged_test.go for
+//   - damaged documents: errors_damaged_fields_test.go for calls on one document, errors_damaged_test.go for
 //     calls that scan many
-//   - the caller's transactions: transactions_test.go, or sessions_test.go for rejected sessions
-//   - the 16 MiB limit: size_test.go; fulldocuments_test.go for delivery, largebatches_test.go for commands
-//   - numeric types written by other languages: foreign_test.go
-//   - version conflicts: conflict_test.go
-//   - invalid arguments: badinput_test.go, or gotypes_test.go for Go types
-//   - waking a relay: wakeup_test.go, or handover_test.go for a commit that takes the lease
-//   - otherwise the topic named after the method or field, such as timers_test.go
+//   - the caller's transactions: store_transactions_test.go, or store_sessions_test.go for rejected sessions
+//   - the 16 MiB limit: commit_size_test.go; lease_full_documents_test.go for delivery, commands_large_batches_test.go for commands
+//   - numeric types written by other languages: reads_foreign_test.go
+//   - version conflicts: commit_conflict_test.go
+//   - invalid arguments: errors_bad_input_test.go, or snapshot_go_types_test.go for Go types
+//   - waking a relay: relay_wakeup_test.go, or lease_handover_test.go for a commit that takes the lease
+//   - otherwise the topic named after the method or field, such as changes_timers_test.go
 //
 // Each test gets a [bundle] with its own database and store. Other shared helpers are in
 // helpers_test.go.

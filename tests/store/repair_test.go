@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseRepair repairs each damage of damagedfields_test.go and damaged_test.go.
+// exerciseRepair repairs each damage of errors_damaged_fields_test.go and errors_damaged_test.go.
 func exerciseRepair(t *testing.T, h *harness) {
 	all := tests{}
 	for name, cases := range damagedFields {

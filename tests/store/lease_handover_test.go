@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// exerciseHandover checks when a commit takes the lease for a relay of its own store. handoverfaults_test.go has the
+// exerciseHandover checks when a commit takes the lease for a relay of its own store. lease_handover_faults_test.go has the
 // tests with lost replies, stops and crashes.
 func exerciseHandover(t *testing.T, h *harness) {
 	run(t, h.withIndexes, handoverTests)
