@@ -161,7 +161,8 @@ func (q adminQueries) countByFieldValue(ctx context.Context, field string, maxNa
 				return nil, wrapDriverError("count by "+field, "", err)
 			}
 		}
-		all, last = append(all, hook.NameCount{Name: next, Count: n}), next
+		all = append(all, hook.NameCount{Name: next, Count: n})
+		last = next
 	}
 	return all, nil
 }

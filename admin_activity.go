@@ -42,7 +42,8 @@ func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bso
 		}
 		for _, doc := range found {
 			if id := rawbson.String(doc.Lookup("_id")); id != "" && !seen[id] {
-				docs, seen[id] = append(docs, doc), true
+				docs = append(docs, doc)
+				seen[id] = true
 			}
 		}
 	}
@@ -62,7 +63,8 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fi
 		return docs
 	}
 	docs, complete, err := q.scanActivity(ctx, now)
-	if docs = oldestFirst(docs); err != nil || len(docs) == 0 || limit < 1 {
+	docs = oldestFirst(docs)
+	if err != nil || len(docs) == 0 || limit < 1 {
 		return nil, complete && len(docs) == 0, err
 	}
 	var ids []string
@@ -84,7 +86,8 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.
 		return cmp.Or(running, lease.ClaimedAt, now), lease.IsHeld(now)
 	})
 	for _, doc := range docs {
-		r, lease := document.ReadFound(doc), document.LeaseOf(doc)
+		r := document.ReadFound(doc)
+		lease := document.LeaseOf(doc)
 		rules := &q.documentRules
 		if _, timerHasPassed := document.PassedLease(doc); timerHasPassed {
 			rules = rules.OnlyTimers()
@@ -201,14 +204,18 @@ func (q adminQueries) findDescendants(ctx context.Context, id string) (docs []bs
 		for _, doc := range found {
 			child := rawbson.String(doc.Lookup("_id"))
 			if family[rawbson.String(doc.Lookup("parent_id"))] && !family[child] { // parent_id can form a cycle
-				docs, added, family[child] = append(docs, doc), append(added, child), true
+				docs = append(docs, doc)
+				added = append(added, child)
+				family[child] = true
 			}
 		}
 		return added
 	}
 	complete = true
-	for depth, parents := 0, []string{id}; complete && len(parents) > 0; depth++ {
-		batch, budget := mongox.SplitBatches(parents, estimateIDBytes)[0], maxDocumentsPerScan+1-len(docs)
+	parents := []string{id}
+	for depth := 0; complete && len(parents) > 0; depth++ {
+		batch := mongox.SplitBatches(parents, estimateIDBytes)[0]
+		budget := maxDocumentsPerScan + 1 - len(docs)
 		found, err := q.findExecutionDocs(ctx, document.ChildrenQuery(batch, budget))
 		if err != nil {
 			return nil, false, err

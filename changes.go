@@ -115,7 +115,8 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 		return nil, err
 	}
 	if run, ok := exe.(document.Run); ok {
-		c.Tickets, c.Run = run.TicketsField(), run.RunField(s.flow.origin.name)
+		c.Tickets = run.TicketsField()
+		c.Run = run.RunField(s.flow.origin.name)
 	}
 	if c.Data, err = s.encodeSnapshot(h, exe); err != nil {
 		return nil, err
@@ -288,7 +289,8 @@ func addTimerAck(c *document.Contents, key entryKey) {
 	}
 	for i, have := range c.Acks.Timers {
 		if have.Field == acked.Field && have.At == acked.At {
-			c.Acks.Timers[i].Carried, c.Acks.Timers[i].Leased = have.Carried || acked.Carried, have.Leased || acked.Leased
+			c.Acks.Timers[i].Carried = have.Carried || acked.Carried
+			c.Acks.Timers[i].Leased = have.Leased || acked.Leased
 			return
 		}
 		c.Acks.Ambiguous = c.Acks.Ambiguous || have.Field == acked.Field
@@ -312,7 +314,8 @@ func hashCommitContents(c *document.Contents) [32]byte {
 		text("%q %q", sp.Child, sp.Path)
 		part(rawbson.Canonical(sp.Input))
 	}
-	timers, acks := slices.Clone(c.Timers), slices.Clone(c.Acks.Timers)
+	timers := slices.Clone(c.Timers)
+	acks := slices.Clone(c.Acks.Timers)
 	slices.SortFunc(timers, func(a, b document.Timer) int { return strings.Compare(a.Field, b.Field) })
 	for _, t := range timers {
 		text("%q %v %t", t.Field, t.At, t.Cancel)

@@ -74,7 +74,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	limit := min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip)
 	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: limit, queuePosition: &s.claims.position, isExhaustive: true}
 	if opts.DefinitionID != "" {
-		c.params.Definitions, c.queuePosition = []string{opts.DefinitionID}, new(claimQueuePosition) // each definition has its own queue
+		c.params.Definitions = []string{opts.DefinitionID}
+		c.queuePosition = new(claimQueuePosition) // each definition has its own queue
 	}
 	leases, err := s.claimWithRetry(ctx, c)
 	return leases, wrapDriverError("claim", "", err)
@@ -134,10 +135,14 @@ func (s *Store) claimDueExecutions(ctx context.Context, c *claimRequest, except 
 	var pagesByOutcome [numPageOutcomes]int
 	query := c.queuePosition.nextPage(s.now(), c.maxLeases)
 	for pagesByOutcome[pageContended] < maxClaimAttempts {
-		query.FirstAttempts, query.IDs, query.Except, query.Floor = c.firstAttemptsOnly, c.params.IDs, except, c.floor
+		query.FirstAttempts = c.firstAttemptsOnly
+		query.IDs = c.params.IDs
+		query.Except = except
+		query.Floor = c.floor
 		page, err := s.claimPageOfDueExecutions(ctx, c, query)
 		if isClaimInterrupted(err) {
-			interrupted, err = err, nil
+			interrupted = err
+			err = nil
 		}
 		s.claims.lockedExecutions.recordClaimResult(page.lockedExecutionIDs, page.leases)
 		if len(page.lockedExecutionIDs) > 0 {
@@ -215,7 +220,8 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 		slices.Reverse(docs)
 	}
 	p.firstDueAt = s.now()
-	if p.foundCount = len(docs); p.foundCount > 0 {
+	p.foundCount = len(docs)
+	if p.foundCount > 0 {
 		p.firstDueAt, _ = document.ReadSeconds(docs[0].Lookup("due_at"))
 		p.lastDueAt, _ = document.ReadSeconds(docs[p.foundCount-1].Lookup("due_at"))
 	}
@@ -233,7 +239,8 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	p.attemptedLeaseCount = len(pending)
 	p.didRepairDocument = slices.ContainsFunc(pending, claimableExecution.isDamaged) || p.attemptedLeaseCount == 0 && slices.ContainsFunc(docs, document.IsSplit)
 	if err == nil && len(strays) > 0 {
-		if releaseErr := s.releaseStrayLeasesOfPage(ctx, strays, &p); len(pending) == 0 {
+		releaseErr := s.releaseStrayLeasesOfPage(ctx, strays, &p)
+		if len(pending) == 0 {
 			err = releaseErr
 		}
 	}
@@ -248,7 +255,8 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 			(!c.reserveWorkers(len(pending)) || params.Queued || slices.ContainsFunc(pending, claimableExecution.previousHolderMayHaveCrashed))
 		p.leases, err = s.leaseClaimableExecutions(ctx, pending, params)
 	}
-	if p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err); p.writeTimedOut {
+	p.writeTimedOut = isClaimInterrupted(err) && mongo.IsTimeout(err)
+	if p.writeTimedOut {
 		p.lockedExecutionIDs = append(p.lockedExecutionIDs, executionIDs(candidatesNotLeased(targets, p.leases))...)
 	}
 	return p, err
@@ -335,7 +343,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		err = s.recomputeDueAt(ctx, notDue, now)
 	}
 	if mongo.IsTimeout(err) {
-		locked, err = notDue, claimInterruptedError{err}
+		locked = notDue
+		err = claimInterruptedError{err}
 	}
 	if len(claimable) > 0 {
 		err = nil // failing to correct due_at is harmless: the next claim tries again

@@ -60,7 +60,8 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	isLongLease := document.IsLongLease(s.now(), params.Until)
 	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
-		switch order[c.ExecutionID] = i; {
+		order[c.ExecutionID] = i
+		switch {
 		case !c.allEntriesRead || c.hasRequeuedEvent() || isLongLease || missedRecently && c.canStarveOnFastPath():
 			slowPath = append(slowPath, c.Lease)
 		case len(c.Timers) > 0:
@@ -72,7 +73,8 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	lease := func(group []*Lease, write func(context.Context, []*Lease, document.ClaimParams) ([]*Lease, error)) {
 		if len(group) > 0 && (err == nil || isClaimInterrupted(err)) {
 			taken, groupErr := write(ctx, group, params)
-			leases, err = append(leases, taken...), firstFatalError(err, groupErr)
+			leases = append(leases, taken...)
+			err = firstFatalError(err, groupErr)
 		}
 	}
 	lease(withoutTimers, s.leaseIfEntriesUnchanged)
@@ -105,7 +107,8 @@ func executionIDs(leases []*Lease) []string {
 // Without that condition, another relay could deliver and ack the entries between the read and the write, and this
 // relay would deliver them again.
 func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	token, now := rand.Text(), s.now()
+	token := rand.Text()
+	now := s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
 		entries := document.EmptyEntrySet(to-from, s.claims.claimsMatchByCommit.isAllowed(now))
 		for _, l := range read[from:to] {
@@ -126,7 +129,9 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 		return s.readBackLeases(ctx, read, token, params, nil)
 	}
 	for _, l := range read {
-		l.Token, l.Until, l.Attempt = token, document.Time(params.Until), 1
+		l.Token = token
+		l.Until = document.Time(params.Until)
+		l.Attempt = 1
 		l.handlerNotYetStarted = params.Queued
 		l.setEntryTokensAndAttempts()
 	}
@@ -134,7 +139,8 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 }
 
 func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	token, now := rand.Text(), s.now()
+	token := rand.Text()
+	now := s.now()
 	update := s.documentRules.ClaimUpdate(now, params, token, document.FullLease)
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(candidates), func(from, to int) (bson.D, any) {
 		return append(document.AnyID(executionIDs(candidates[from:to])), params.ClaimableFilter(now)...), update
@@ -247,7 +253,8 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 	wait.RunConcurrently(len(newer), func(i int) {
 		doc := docs[newer[i]]
 		var stillCommitted bool
-		if stillCommitted, errs[i] = s.awaitDocumentDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID); !stillCommitted {
+		stillCommitted, errs[i] = s.awaitDocumentDurable(ctx, document.StillCommittedFilter(doc), document.ReadFound(doc).ID)
+		if !stillCommitted {
 			docs[newer[i]] = nil
 		}
 	})
@@ -278,7 +285,8 @@ func isDocumentFull(err error) bool {
 // claimIndividually claims the candidates individually and concurrently. It is the fallback for a batch in
 // which one document has no space for a lease or is locked by a user's transaction.
 func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	leases, errs := make([]*Lease, len(candidates)), make([]error, len(candidates))
+	leases := make([]*Lease, len(candidates))
+	errs := make([]error, len(candidates))
 	wait.RunConcurrently(len(candidates), func(i int) { leases[i], errs[i] = s.claimExecution(ctx, candidates[i].ExecutionID, params) })
 	return slices.DeleteFunc(leases, func(l *Lease) bool { return l == nil }), firstFatalError(errs...)
 }
@@ -290,7 +298,10 @@ func (s *Store) claimIndividually(ctx context.Context, candidates []*Lease, para
 // removes updated_at until the next commit. If even that form does not fit, claimExecution calls Config.OnDamaged and
 // postpones the execution by a minute.
 func (s *Store) claimExecution(ctx context.Context, id string, params document.ClaimParams) (*Lease, error) {
-	const shortTokenLen, postponeSeconds = 8, 60
+	const (
+		shortTokenLen   = 8
+		postponeSeconds = 60
+	)
 	l, err := s.leaseAndReadExecution(ctx, id, rand.Text(), params, document.FullLease)
 	for size := document.CompactLease; isDocumentFull(err) && size <= document.MinimalLease; size++ {
 		s.rateLimitedLog.Warn("mongostore: execution is near the 16 MiB document limit; delivery continues, but its last error may not be recorded", "execution", id)
@@ -419,7 +430,9 @@ func (p *matchByCommitPolicy) isAllowed(now float64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.hasNewMiss {
-		p.hasNewMiss, p.isPaused, p.pauseStartedAt = false, true, now
+		p.hasNewMiss = false
+		p.isPaused = true
+		p.pauseStartedAt = now
 	}
 	return !p.isPaused || math.Abs(now-p.pauseStartedAt) > matchByCommitPauseSeconds
 }

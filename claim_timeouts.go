@@ -99,7 +99,8 @@ func (c *claimState) extendTimeoutForClaimRetry(knownSlow bool) {
 // mayRetryWithLongerTimeout allows one timed-out claim per minute to be retried with a longer timeout. Such
 // retries are rationed because they help only on a slow server. On a locked document they just delay claims.
 func (c *claimState) mayRetryWithLongerTimeout() bool {
-	last, now := c.lastSlowClaimRetriedAt.Load(), time.Now()
+	last := c.lastSlowClaimRetriedAt.Load()
+	now := time.Now()
 	return (last == nil || now.Sub(*last) > time.Minute) && c.lastSlowClaimRetriedAt.CompareAndSwap(last, &now)
 }
 
@@ -109,7 +110,9 @@ func (c *claimState) mayRetryWithLongerTimeout() bool {
 // repeated with twice the timeout, for up to Config.OpTimeout in total. It is not repeated if its lease, which ends at
 // leaseEnd, could be nearly over when the write returns.
 func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, write func(context.Context) error) error {
-	for timeout, left := s.claims.timeoutForLockWaitAndWrite(), s.cfg.OpTimeout; ; {
+	timeout := s.claims.timeoutForLockWaitAndWrite()
+	left := s.cfg.OpTimeout
+	for {
 		writeCtx, cancel := context.WithTimeout(ctx, timeout)
 		err := s.claims.runWriteAndRecordLatency(writeCtx, write)
 		cancel()
@@ -117,7 +120,8 @@ func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, w
 			return err
 		}
 		left -= timeout
-		if timeout = min(2*timeout, left); timeout <= 0 || s.now()+2*timeout.Seconds() > leaseEnd {
+		timeout = min(2*timeout, left)
+		if timeout <= 0 || s.now()+2*timeout.Seconds() > leaseEnd {
 			return err
 		}
 	}
@@ -300,7 +304,8 @@ func (l *timedOutClaims) endPostponements() {
 // read after the claim's overdueAt finds no lease. Forgetting by time alone would miss the lease if an outage had
 // prevented every read until then. If isInAHurry is true, releaseStrayLeases does not wait long for a locked document.
 func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found bool, err error) {
-	began, isShardUnavailable := time.Now(), s.executions.KnownRouting().IsDegraded()
+	began := time.Now()
+	isShardUnavailable := s.executions.KnownRouting().IsDegraded()
 	expected := s.claims.timedOutClaims.matching(func(t claimTracking) bool {
 		// While a shard is unavailable, skip overdue claims. No read is complete then, so every claim would wait for the shard again.
 		return !began.Before(t.retryAt) && (!isShardUnavailable || began.Before(t.overdueAt))
@@ -339,7 +344,8 @@ func (s *Store) findStrayLeases(
 			return nil, false, err
 		}
 		found, _ := s.splitOffStrayLeases(docs)
-		strays, isPartial = append(strays, found...), isPartial || partial
+		strays = append(strays, found...)
+		isPartial = isPartial || partial
 	}
 	return strays, isPartial, nil
 }
@@ -368,7 +374,8 @@ func (s *Store) releaseStrayLeasesOfPage(ctx context.Context, strays []timedOutC
 	err := s.releaseByToken(ctx, strays, true)
 	switch {
 	case err == nil:
-		p.didRepairDocument, p.moreExecutionsDue = true, true
+		p.didRepairDocument = true
+		p.moreExecutionsDue = true
 	case mongo.IsTimeout(err):
 		for _, claim := range strays {
 			p.lockedExecutionIDs = append(p.lockedExecutionIDs, claim.executionID)
@@ -388,7 +395,8 @@ func (s *Store) releaseByToken(ctx context.Context, strays []timedOutClaim, isIn
 		ctx, cancel = context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
 		defer cancel()
 	}
-	leases, now := make([]*Lease, len(strays)), s.now()
+	leases := make([]*Lease, len(strays))
+	now := s.now()
 	for i, claim := range strays {
 		leases[i] = &Lease{ExecutionID: claim.executionID, Token: claim.leaseToken}
 	}

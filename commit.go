@@ -69,7 +69,9 @@ func (s *Store) encodeCommit(ctx context.Context, exe Execution, ch *Changes) (c
 }
 
 func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (CommitResult, error) {
-	h, contents, inTransaction := c.header, c.contents, c.inTransaction
+	h := c.header
+	contents := c.contents
+	inTransaction := c.inTransaction
 	scope := s.leaseScopeFor(ctx, h.ID)
 	contents.Acks.CoversAllPending = scope.acksAllEvents(contents.Acks)
 	contents.Acks.MayEndLease = scope.mayEndLease(contents)
@@ -135,7 +137,10 @@ type commitAttempt struct {
 // dropShortcuts turns off two optimizations for the commit's next send: overwriting the stored list of events, and
 // taking the lease for a local relay. Both keep the update from matching if another writer has added an event or taken
 // the lease.
-func (a *commitAttempt) dropShortcuts() { a.MayReplaceEvents, a.NewLease = false, nil }
+func (a *commitAttempt) dropShortcuts() {
+	a.MayReplaceEvents = false
+	a.NewLease = nil
+}
 
 // prepareCommitAttempt assigns a commit its ID and sequence numbers. If the caller is repeating a commit
 // whose outcome is unknown, the earlier ID and numbers are reused, so that it is applied at most once.
@@ -230,7 +235,8 @@ func (s *Store) applyCommit(ctx context.Context, h *Header, a *commitAttempt) er
 			a.sendUnbatched = true // the rejected batch may have applied the commit, and a second batch would then report it as failed
 			matched, sendErr = s.sendCommit(ctx, a)
 		}
-		if a.isConfirmedByReply = matched; matched {
+		a.isConfirmedByReply = matched
+		if matched {
 			return nil
 		}
 		hadLease := a.NewLease != nil
@@ -310,7 +316,8 @@ func (s *Store) sendCommit(ctx context.Context, a *commitAttempt) (matched bool,
 	if a.Mode == document.ModeInsert {
 		return s.insertExecution(ctx, a)
 	}
-	filter, update := s.documentRules.CommitFilter(&a.Commit), s.documentRules.CommitUpdate(&a.Commit)
+	filter := s.documentRules.CommitFilter(&a.Commit)
+	update := s.documentRules.CommitUpdate(&a.Commit)
 	// A batched update may be sent twice. A late copy must not change an execution that was deleted and
 	// recreated meanwhile. So batch an update only if its filter checks the previous commit's ID, which a
 	// recreated execution does not have.

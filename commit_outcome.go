@@ -49,14 +49,16 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 		// Do not resend a first commit while its batch is in flight. If the resend succeeded and the caller then deleted
 		// the execution, the batch's late insert would create it again.
 		mayResend := !inFlight || a.OldVersion > 0
-		round, cancel := resolveCtx, func() {} // timeout is 0 once it has outgrown its maximum; each command still has its own
+		round := resolveCtx // timeout is 0 once it has outgrown its maximum; each command still has its own
+		cancel := func() {}
 		if timeout > 0 {
 			round, cancel = context.WithTimeout(resolveCtx, timeout)
 		}
 		applied, finalErr, err := s.tryResolveOutcome(round, h, a, mayResend, &seen)
 		cancel()
 		if mongo.IsTimeout(err) && !mongox.IsNotSent(err) { // the server may be slow
-			if timeout *= 2; timeout > max(s.cfg.OpTimeout, s.cfg.OutcomeTimeout) {
+			timeout *= 2
+			if timeout > max(s.cfg.OpTimeout, s.cfg.OutcomeTimeout) {
 				timeout = 0
 			}
 		}
@@ -438,7 +440,8 @@ func (s *Store) diagnoseUnmatchedCommit(ctx context.Context, a *commitAttempt) e
 	doc, err := s.readCommitDiagnosticFields(ctx, s.latestReader, a)
 	if err == nil && doc != nil {
 		_, damage := document.CheckContainers(doc)
-		if damage = cmp.Or(damage, document.CheckGuardFields(doc, a.OldVersion)); damage != nil {
+		damage = cmp.Or(damage, document.CheckGuardFields(doc, a.OldVersion))
+		if damage != nil {
 			return newDamagedError(a.ID, damage, nil)
 		}
 		if a.OldVersion == 0 {

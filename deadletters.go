@@ -214,7 +214,8 @@ func (s *Store) readDeadLetterPage(ctx context.Context, opts DeadLetterOptions, 
 					page.Next = last.encode(opts)
 					return page, nil
 				}
-				page.Items, last = append(page.Items, l.letter), l.cursor
+				page.Items = append(page.Items, l.letter)
+				last = l.cursor
 			}
 			last = deadLetterCursor{ID: rawbson.String(doc.Lookup("_id")), At: last.At, Key: last.Key, Done: true}
 		}
@@ -241,7 +242,8 @@ func (c deadLetterCursor) isAfter(other deadLetterCursor) bool {
 func (c deadLetterCursor) encode(opts DeadLetterOptions) string {
 	c.Only = opts.ExecutionID
 	if !utf8.ValidString(c.ID) {
-		c.ID, c.Raw = "", []byte(c.ID)
+		c.Raw = []byte(c.ID)
+		c.ID = ""
 	}
 	text, _ := json.Marshal(c) // encoding this struct cannot fail
 	return base64.RawURLEncoding.EncodeToString(text)
@@ -256,7 +258,8 @@ func decodeDeadLetterCursor(opts DeadLetterOptions) (c deadLetterCursor, err err
 		err = json.Unmarshal(raw, &c)
 	}
 	if len(c.Raw) > 0 {
-		c.ID, c.Raw = string(c.Raw), nil
+		c.ID = string(c.Raw)
+		c.Raw = nil
 	}
 	switch {
 	case err != nil || c.ID == "":
@@ -308,7 +311,8 @@ func (s *Store) readDeadLetter(id string, raw bson.Raw) DeadLetter {
 	}
 	entry, _ := raw.Lookup("entry").DocumentOK()
 	if entry == nil {
-		if entry, _ = raw.Lookup("value").DocumentOK(); entry == nil {
+		entry, _ = raw.Lookup("value").DocumentOK()
+		if entry == nil {
 			entry = rawbson.Empty
 		}
 	}

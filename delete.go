@@ -246,7 +246,8 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
-	before, limit := document.Seconds(opts.FinishedBefore), min(cmp.Or(opts.Batch, defaultPurgeBatchSize), maxQueryLimit)
+	before := document.Seconds(opts.FinishedBefore)
+	limit := min(cmp.Or(opts.Batch, defaultPurgeBatchSize), maxQueryLimit)
 	for after := (bson.Raw)(nil); ; {
 		page, more, err := s.findPage(ctx, s.documentRules.FinishedQuery(before, s.now(), after, limit))
 		if err != nil {

@@ -194,7 +194,8 @@ func (k entryKey) executionFilter() bson.D {
 func (s *Store) readOutboxEntry(r *document.Reader, entry bson.Raw) OutboxEntry {
 	e := OutboxEntry{ExecutionID: r.ID, Seq: r.Seq(document.Outbox, entry), TargetID: r.TextIn(entry, "outbox", "target_id"), metadataJSON: document.ReadCarried(entry)}
 	data, text := r.Encoded("outbox.event", entry.Lookup("event"))
-	e.Event, e.wasBuried = data, document.WasBuried(entry)
+	e.Event = data
+	e.wasBuried = document.WasBuried(entry)
 	if !text {
 		e.codec = s.cfg.Codec
 	}

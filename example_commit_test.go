@@ -80,7 +80,8 @@ func Example_unknownOutcome() {
 	_, err := store.Commit(ctx, &order, mongostore.Changes{Emits: []mongostore.Emit{placed}})
 	check(err)
 
-	order.Status, order.Total = "PAID", 4200
+	order.Status = "PAID"
+	order.Total = 4200
 	changes := mongostore.Changes{Emits: []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1"}}}}
 
 	short, cancel := context.WithCancel(ctx)
@@ -279,8 +280,10 @@ func Example_exclusiveWork() {
 	take := func(worker string) (mine bool) {
 		var agent Agent
 		_, err := store.Update(ctx, "agent-1", &agent, mongostore.UpdateOptions{Create: true}, func(*mongostore.Changes) error {
-			if mine = !clock.Now().Before(agent.Until); mine {
-				agent.Owner, agent.Until = worker, clock.Now().Add(time.Minute)
+			mine = !clock.Now().Before(agent.Until)
+			if mine {
+				agent.Owner = worker
+				agent.Until = clock.Now().Add(time.Minute)
 			}
 			return nil
 		})

@@ -33,7 +33,8 @@ func ExampleStore_List() {
 			fmt.Print(row.ID, " ")
 		}
 		fmt.Println("| more:", page.Next != "")
-		if opts.Cursor = page.Next; page.Next == "" {
+		opts.Cursor = page.Next
+		if page.Next == "" {
 			break
 		}
 	}

@@ -223,7 +223,8 @@ func keepSearchLabelsOfNewerRelease(c *document.Contents, h *Header, exe Executi
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
 		return
 	}
-	labels, missing := c.Labels.ByKey(), stored.ByKey()
+	labels := c.Labels.ByKey()
+	missing := stored.ByKey()
 	deleteMapKeys(missing, labels)
 	if len(missing) == 0 {
 		return

@@ -78,7 +78,9 @@ const queueClaimInterval = 10 * time.Millisecond
 func (f flowSupport) Queue(name string) (*Store, error) {
 	return f.derive(runformat.QueuePrefix(name), "checkpoints", func(queue *Store) {
 		queue.documentRules.CountsEveryAttempt = true // Cancel relies on the count to know that no engine has begun a step
-		queue.flow.minClaimInterval, queue.flow.finishesAwaitBursts, queue.flow.handlersEndWithAck = queueClaimInterval, true, true
+		queue.flow.minClaimInterval = queueClaimInterval
+		queue.flow.finishesAwaitBursts = true
+		queue.flow.handlersEndWithAck = true
 		queue.initBatchers(batch.Config{PrefersLargeBatches: true})
 		queue.flow.origin = queueOrigin{f.Store, name}
 	})

@@ -258,7 +258,8 @@ func (s *Store) readStuckPage(ctx context.Context, opts StuckOptions, fields any
 
 // describeStuckEntry describes the failing or long-running entry of an execution, or returns nil if it has none.
 func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
-	lease, now := document.LeaseOf(doc), s.now()
+	lease := document.LeaseOf(doc)
+	now := s.now()
 	began, running := document.RunningSince(doc, now)
 	if lease.Attempts == 0 && !lease.HasFailed && !running {
 		return nil
@@ -288,7 +289,8 @@ func (s *Store) describeStuckEntry(id string, doc bson.Raw) *Stuck {
 	if running {
 		found.RunningSince = document.Time(began)
 	}
-	switch found.PausedAt = pausedAt(doc); {
+	found.PausedAt = pausedAt(doc)
+	switch {
 	case lease.IsHeld(now):
 		found.LeasedUntil = document.Time(lease.Until)
 	case !found.PausedAt.IsZero():

@@ -127,7 +127,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 		if !ok {
 			r.SetDamage(kind.Field(), "holds "+rawbson.TypeName(v)+", not a document")
 		}
-		if e := read(r, entry); r.Damage == nil {
+		e := read(r, entry)
+		if r.Damage == nil {
 			entries = append(entries, e)
 		} else {
 			*malformed = append(*malformed, document.MalformedEntry{Damage: *r.Damage, Kind: kind, Value: v})
@@ -141,13 +142,19 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
-		l.Spawns[i].Token, l.Spawns[i].Attempt, attempt = l.Token, attempt, 1
+		l.Spawns[i].Token = l.Token
+		l.Spawns[i].Attempt = attempt
+		attempt = 1
 	}
 	for i := range l.Outbox {
-		l.Outbox[i].Token, l.Outbox[i].Attempt, attempt = l.Token, attempt, 1
+		l.Outbox[i].Token = l.Token
+		l.Outbox[i].Attempt = attempt
+		attempt = 1
 	}
 	for i := range l.Timers {
-		l.Timers[i].Token, l.Timers[i].Attempt, attempt = l.Token, attempt, 1
+		l.Timers[i].Token = l.Token
+		l.Timers[i].Attempt = attempt
+		attempt = 1
 	}
 }
 

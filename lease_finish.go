@@ -71,7 +71,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	for i, l := range leases {
 		done := finishUpdates[i].wasApplied(docs[l.ExecutionID], replyLost)
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
-			if done = finishedInBatch; !done {
+			done = finishedInBatch
+			if !done {
 				done, err = s.finishSingleLease(ctx, l, finishUpdates[i], now)
 			}
 		} else if done {
@@ -80,7 +81,8 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 		if isOutcomeUnknown(err) || mongox.IsNotSent(err) {
 			return nil, err // the server is unreachable, so the remaining leases would fail too
 		}
-		if lastErr = cmp.Or(err, lastErr); !done { // one rejected update must not fail the rest of the batch
+		lastErr = cmp.Or(err, lastErr)
+		if !done { // one rejected update must not fail the rest of the batch
 			lost = append(lost, l)
 		}
 	}
@@ -103,7 +105,8 @@ func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, fini
 		if document.LeaseOf(docs[l.ExecutionID]).Token == l.Token {
 			finishUpdate := finishUpdates[i]
 			finishUpdate.acksAllEntries = false
-			held, heldUpdates = append(held, l), append(heldUpdates, finishUpdate)
+			held = append(held, l)
+			heldUpdates = append(heldUpdates, finishUpdate)
 		}
 	}
 	if len(held) < 2 {
@@ -216,7 +219,8 @@ func (s *Store) buildFinishUpdate(leases []*Lease, finishUpdates []leaseFinishUp
 		tokens = append(tokens, leases[i].Token)
 	}
 	tokens = slices.Compact(tokens)
-	finishUpdate, rules := finishUpdates[group[0]], s.documentRulesForFinishingLease(leases[group[0]])
+	finishUpdate := finishUpdates[group[0]]
+	rules := s.documentRulesForFinishingLease(leases[group[0]])
 	if finishUpdate.allowsTimersDuringBackoff {
 		rules = rules.WithSplitLeases()
 	}

@@ -40,7 +40,8 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 	case !a.isConfirmedByReply: // a read or resend has resolved the outcome, so the first send may have stored the lease
 		s.releaseUnusedLease(ctx, a)
 	case a.NewLease != nil:
-		if a.isHandedOver = offer.worker.HandOver(s.newHandedOverLease(*h, a, offer)); !a.isHandedOver {
+		a.isHandedOver = offer.worker.HandOver(s.newHandedOverLease(*h, a, offer))
+		if !a.isHandedOver {
 			s.releaseUnusedLease(ctx, a)
 		}
 	}
@@ -111,7 +112,8 @@ func (s *Store) releaseUnusedLease(ctx context.Context, a *commitAttempt) {
 	defer stopDetaching()
 	ctx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
 	defer cancel()
-	l, now := &Lease{ExecutionID: a.ID, Token: a.offeredToken}, s.now()
+	l := &Lease{ExecutionID: a.ID, Token: a.offeredToken}
+	now := s.now()
 	release := newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)
 	if _, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{release}, now); err != nil {
 		s.claims.trackTimedOutClaim(l.Token, a.ID)
@@ -145,7 +147,8 @@ func (b *busyExecutions) record(id string, isBusy bool, now float64) {
 	defer b.mu.Unlock()
 	switch slot := &b.slots[hash%uint64(len(b.slots))]; {
 	case isBusy:
-		slot.idHash, slot.until = hash, now+1
+		slot.idHash = hash
+		slot.until = now + 1
 	case slot.idHash == hash:
 		slot.idHash = 0
 	}

@@ -101,7 +101,8 @@ func (sc *leaseScope) invalidateCache() {
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = nil, nil
+	sc.executionAfterLastCommit = nil
+	sc.eventsAfterLastCommit = nil
 }
 
 // markEntryRemoved tells the relay not to ack an entry that a handler has already removed. The entry may have
@@ -187,8 +188,10 @@ func (sc *leaseScope) recordCommit(h *Header, a *commitAttempt, wokeRelay bool, 
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.executionAfterLastCommit, sc.eventsAfterLastCommit = sc.store.newCachedExecution(*h).unlessStale(took), nil
-	sc.lastCommitVersion, sc.definitionID = h.Version, h.DefinitionID
+	sc.executionAfterLastCommit = sc.store.newCachedExecution(*h).unlessStale(took)
+	sc.eventsAfterLastCommit = nil
+	sc.lastCommitVersion = h.Version
+	sc.definitionID = h.DefinitionID
 	sc.hasEndedLease = sc.hasEndedLease || a.isConfirmedByReply && a.EndsLease()
 	sc.mayHaveEndedLease = sc.mayHaveEndedLease || !a.isConfirmedByReply && a.Acks.MayEndLease
 	for _, k := range a.Acks.Keys {
@@ -233,7 +236,10 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 		return nil, sc.executionAfterLastCommit
 	}
 	l := *sc.lease
-	l.Outbox, l.Attempt, l.executionVersion, l.DefinitionID = sc.eventsAfterLastCommit, 1, sc.lastCommitVersion, sc.definitionID
+	l.Outbox = sc.eventsAfterLastCommit
+	l.Attempt = 1
+	l.executionVersion = sc.lastCommitVersion
+	l.DefinitionID = sc.definitionID
 	l.handover = nil
 	l.setEntryTokensAndAttempts()
 	return &l, sc.executionAfterLastCommit

@@ -115,7 +115,8 @@ func (s *Store) All(ctx context.Context, opts ListOptions) iter.Seq2[Summary, er
 					return
 				}
 			}
-			if opts.Cursor = page.Next; page.Next == "" {
+			opts.Cursor = page.Next
+			if page.Next == "" {
 				return
 			}
 		}
@@ -200,7 +201,9 @@ func (s *Store) readSummaries(ctx context.Context, opts ListOptions, afterID str
 // library harel does not maintain those fields. If harel wrote the document, the values come from the
 // serialized execution stored in it.
 func decodeSummary(r *document.Reader) Summary {
-	version, row, labels := r.Version(), r.Row(), r.Labels()
+	version := r.Version()
+	row := r.Row()
+	labels := r.Labels()
 	if err := errorIfDocumentDamaged(r); err != nil {
 		return Summary{ID: r.ID, Err: err}
 	}

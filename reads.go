@@ -67,7 +67,8 @@ func (s *Store) LoadForEvent(ctx context.Context, id, eventID string, exe Execut
 		if err != nil {
 			return false, err
 		}
-		if seen = document.HasProcessed(doc, eventID); seen && !inSession {
+		seen = document.HasProcessed(doc, eventID)
+		if seen && !inSession {
 			found, err := mongox.RetryCall(ctx, s.cfg.OpTimeout, func(ctx context.Context) (bool, error) {
 				return s.awaitDocumentDurable(ctx, document.HandledFilter(id, eventID), id)
 			})
@@ -135,8 +136,13 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 		return newDecodeError(id, "data", exe, text && json.Valid(data), err)
 	}
 	k := documentCache{KnownState: r.KnownState(version), executionID: id}
-	if p := k.Stored; k.StoredIsCurrent {
-		h.DefinitionID, h.ParentID, h.Status, h.Outcome, h.ActivePath = p.DefinitionID, p.ParentID, p.Status, p.Outcome, p.ActivePath
+	p := k.Stored
+	if k.StoredIsCurrent {
+		h.DefinitionID = p.DefinitionID
+		h.ParentID = p.ParentID
+		h.Status = p.Status
+		h.Outcome = p.Outcome
+		h.ActivePath = p.ActivePath
 	}
 	if len(s.relays.all()) > 0 {
 		now := s.now()
@@ -145,7 +151,9 @@ func (s *Store) decodeExecution(exe Execution, h *Header, id string, doc bson.Ra
 	if s.usesJSON {
 		k.storedSnapshotJSON = &snapshotText{data}
 	}
-	h.ID, h.Version, h.cache = id, version, k
+	h.ID = id
+	h.Version = version
+	h.cache = k
 	if h.DefinitionID == "" {
 		h.DefinitionID = r.Text("definition_id")
 	}
@@ -206,7 +214,8 @@ func (l loadSender) SendBatch(ctx context.Context, requests []loadRequest, _ tim
 		if taken[request.id] {
 			doc = slices.Clone(doc) // a Codec may keep or modify the bytes that it decodes
 		}
-		results[i], taken[request.id] = batch.Result[bson.Raw]{Value: doc}, true
+		results[i] = batch.Result[bson.Raw]{Value: doc}
+		taken[request.id] = true
 	}
 	return results
 }

@@ -219,8 +219,10 @@ func (c RelayConfig) withDefaults() (RelayConfig, error) {
 			return c, invalidFieldError("RelayConfig."+f.name, "must not be negative")
 		}
 	}
-	c.Workers, c.StuckAfter = cmp.Or(c.Workers, 4), cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
-	c.LeaseFor, c.PollEvery = cmp.Or(c.LeaseFor, defaultLeaseDuration), cmp.Or(c.PollEvery, time.Second)
+	c.Workers = cmp.Or(c.Workers, 4)
+	c.StuckAfter = cmp.Or(c.StuckAfter, runner.DefaultStuckAfter)
+	c.LeaseFor = cmp.Or(c.LeaseFor, defaultLeaseDuration)
+	c.PollEvery = cmp.Or(c.PollEvery, time.Second)
 	c.StopTimeout = cmp.Or(c.StopTimeout, 10*time.Second)
 	switch {
 	case c.LeaseFor > maxLeaseDuration:
@@ -443,7 +445,8 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 	soon := due < s.now()+maxSecondsAheadToNotify
 	if len(eligible) > 0 {
 		r := pickLeaseHolderOrRandomRelay(id, eligible)
-		held, free := r.runner.Holds(id), !r.runner.Busy()
+		held := r.runner.Holds(id)
+		free := !r.runner.Busy()
 		// The relay may be busy when the work becomes due, so ask it to notify other processes if that
 		// happens. This request is not needed in three cases:
 		//   - The work is due in over a minute. Polling finds it.
@@ -452,7 +455,8 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 		if ahead := max(due-s.now(), 0); soon && (held && ahead > 0 || !held && free) {
 			r.runner.NotifyIfDelayed(time.Now().Add(secondsToDurationRoundedUp(ahead)))
 		}
-		if immediate = r.wakeAt(id, due); held || free {
+		immediate = r.wakeAt(id, due)
+		if held || free {
 			return immediate
 		}
 	}

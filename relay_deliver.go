@@ -55,7 +55,8 @@ const (
 
 // deliverLease delivers the entries of sc's lease, and then completes, retries or releases the lease.
 func (r *Relay) deliverLease(sc *leaseScope) {
-	l, ctx := sc.lease, context.WithValue(sc.schedulerJob.Context(), leaseScopeKey{}, sc)
+	l := sc.lease
+	ctx := context.WithValue(sc.schedulerJob.Context(), leaseScopeKey{}, sc)
 	var p leaseDeliveryProgress
 	if !r.deadLetterOvertakenEntry(sc, &p) {
 		return
@@ -110,7 +111,8 @@ func (r *Relay) isLeaseTimeLimitReached(sc *leaseScope) bool {
 // the next entry. If not, deliverEntry has already finished the lease.
 func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e Entry, p *leaseDeliveryProgress) (more bool) {
 	key, _ := entryKeyOf(e) // an entry read from a document is always valid
-	l, d := sc.lease, entryDelivery{key, e}
+	l := sc.lease
+	d := entryDelivery{key, e}
 	if len(sc.withoutRemovedEntries([]document.Key{key.Key})) == 0 {
 		return true // an earlier handler has dead-lettered or acked this entry
 	}
@@ -128,9 +130,11 @@ func (r *Relay) deliverEntry(ctx context.Context, sc *leaseScope, index int, e E
 		p.deliveredUnackedKeys = append(p.deliveredUnackedKeys, d.Key)
 	}
 	p.deliveredUnackedKeys = sc.withoutRemovedEntries(p.deliveredUnackedKeys)
-	attempts, postponements := 1, 0
+	attempts := 1
+	postponements := 0
 	if index == 0 {
-		attempts, postponements = 1+l.earlierAttemptsThatRanHandler(), l.postponements
+		attempts = 1 + l.earlierAttemptsThatRanHandler()
+		postponements = l.postponements
 	}
 	err = runner.LimitPostponements(&postponements, err) // the new count is unused: scheduleRetry's update increments the stored one
 	switch {
@@ -157,7 +161,8 @@ func (r *Relay) runDeliveryAttempt(ctx context.Context, sc *leaseScope, e Entry,
 		ctx, cancel = context.WithTimeout(ctx, r.cfg.HandlerTimeout)
 		defer cancel()
 	}
-	id, handled := e.EntryID(), slices.Clone(handled)
+	id := e.EntryID()
+	handled = slices.Clone(handled)
 	defer sc.schedulerJob.BeginAttempt(id, func(ctx context.Context, since time.Time) error {
 		return r.store.markHandlerLongRunning(ctx, sc.lease, sc.withoutRemovedEntries(handled), since)
 	})()
@@ -381,7 +386,8 @@ func (r *Relay) callObserver(event RelayEvent) {
 func (s *Store) markHandlerLongRunning(ctx context.Context, l *Lease, handled []document.Key, since time.Time) error {
 	ctx, cancel := s.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	held, began := document.HeldBy(l.ExecutionID, l.Token), document.Seconds(since)
+	held := document.HeldBy(l.ExecutionID, l.Token)
+	began := document.Seconds(since)
 	res, err := s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, false))
 	if isDocumentFull(err) {
 		res, err = s.executions.UpdateOne(ctx, held, document.MarkLongRunning(handled, began, true))
@@ -397,7 +403,8 @@ func (s *Store) markHandlerLongRunning(ctx context.Context, l *Lease, handled []
 
 // startAttempt reports whether the relay may call the handler of d. If not, it has released the lease.
 func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leaseDeliveryProgress) bool {
-	l, job := sc.lease, sc.schedulerJob
+	l := sc.lease
+	job := sc.schedulerJob
 	isLast := r.retryPolicy.Exhausted(1, 1)
 	if index == 0 {
 		isLast = r.retryPolicy.Exhausted(l.earlierAttemptsThatRanHandler()+1, l.consecutiveCrashes+1)
@@ -412,7 +419,8 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 			return r.store.storeAttemptStart(job.Context(), l, start)
 		})
 		if err == nil {
-			l.handlerNotYetStarted, p.deliveredUnackedKeys = false, nil
+			l.handlerNotYetStarted = false
+			p.deliveredUnackedKeys = nil
 		} else if !job.Lost() { // otherwise the release reports the loss
 			r.reportLeaseLost(l, err)
 		}

@@ -43,8 +43,11 @@ func (r *leaseFinishRequest) report(isLost bool, err error) {
 const maxLeasesPerFinishBatch = 200
 
 func (f *leaseFinisher) init(s *Store, retryPeriod func() time.Duration) {
-	f.store, f.retryPeriod = s, retryPeriod
-	f.Send, f.MaxBatch, f.AwaitsBursts = f.sendBatch, maxLeasesPerFinishBatch, s.flow.finishesAwaitBursts
+	f.store = s
+	f.retryPeriod = retryPeriod
+	f.Send = f.sendBatch
+	f.MaxBatch = maxLeasesPerFinishBatch
+	f.AwaitsBursts = s.flow.finishesAwaitBursts
 	f.OverdueAfter = func() time.Duration { return max(s.cfg.OpTimeout/8, s.claims.timeoutForLockWaitAndWrite()) }
 }
 
@@ -60,7 +63,8 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 		f.finishAll(ctx, requests, f.OverdueAfter())
 		requests = withoutResult(requests)
 		for _, req := range requests {
-			req.update.mayBeApplied, err = true, req.transientErr
+			req.update.mayBeApplied = true
+			err = req.transientErr
 		}
 		return err
 	})
@@ -71,7 +75,8 @@ func (f *leaseFinisher) sendBatch(requests []*leaseFinishRequest) {
 
 // reportUnlessTransient is like report, but after a transient error it leaves the request for another try.
 func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
-	if r.transientErr = err; !mongox.IsTransient(err) {
+	r.transientErr = err
+	if !mongox.IsTransient(err) {
 		r.report(isLost, err)
 	}
 }
@@ -81,20 +86,25 @@ func (r *leaseFinishRequest) reportUnlessTransient(isLost bool, err error) {
 // finishAll finishes each lease in its own command. A single remaining lease gets its own command without a second
 // batch.
 func (f *leaseFinisher) finishAll(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) {
-	sendAlone, isRepeat := false, requests[0].update.mayBeApplied // in an outage, one command per lease on every retry would fill the pool
+	sendAlone := false
+	isRepeat := requests[0].update.mayBeApplied // in an outage, one command per lease on every retry would fill the pool
 	finishRest := func() (err error) {
-		if requests = withoutResult(requests); len(requests) > 0 {
+		requests = withoutResult(requests)
+		if len(requests) > 0 {
 			sendAlone, err = f.finishTogether(ctx, requests, overdueAfter)
 		}
 		return err
 	}
 	err := mongox.RetryWhileOverloaded(ctx, finishRest)
-	if sendAlone = sendAlone || mongo.IsTimeout(err) && !isRepeat; sendAlone {
-		if requests = withoutResult(requests); len(requests) > 1 {
+	sendAlone = sendAlone || mongo.IsTimeout(err) && !isRepeat
+	if sendAlone {
+		requests = withoutResult(requests)
+		if len(requests) > 1 {
 			err = mongox.RetryWhileOverloaded(ctx, finishRest)
 		}
 	}
-	if requests = withoutResult(requests); !sendAlone {
+	requests = withoutResult(requests)
+	if !sendAlone {
 		for _, req := range requests {
 			req.reportUnlessTransient(false, err)
 		}
@@ -146,9 +156,11 @@ func withoutResult(requests []*leaseFinishRequest) []*leaseFinishRequest {
 
 // finishTogether finishes the leases in one batch. Unless it returns an error, it has reported a result for each request.
 func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFinishRequest, overdueAfter time.Duration) (blocked bool, err error) {
-	leases, finishUpdates := make([]*Lease, len(requests)), make([]leaseFinishUpdate, len(requests))
+	leases := make([]*Lease, len(requests))
+	finishUpdates := make([]leaseFinishUpdate, len(requests))
 	for i, req := range requests {
-		leases[i], finishUpdates[i] = req.lease, req.update
+		leases[i] = req.lease
+		finishUpdates[i] = req.update
 	}
 	ctx, cancel := f.store.withOpTimeout(mongox.WithPriority(ctx))
 	defer cancel()
@@ -159,7 +171,8 @@ func (f *leaseFinisher) finishTogether(ctx context.Context, requests []*leaseFin
 		ctx, cancel = context.WithTimeout(ctx, min(2*overdueAfter, watch.DecideAfter))
 		defer cancel()
 	} else {
-		watch.Requests, watch.ProbeServer = len(requests), f.store.probeServer
+		watch.Requests = len(requests)
+		watch.ProbeServer = f.store.probeServer
 		watch.Probe = func(ctx context.Context, i int) error {
 			done, err := f.store.finishSingleLease(ctx, leases[i], finishUpdates[i], f.store.now())
 			if done {

@@ -239,7 +239,8 @@ func newDecodeError(id, field string, v any, wellFormed bool, err error) *Damage
 	if errors.Is(err, errNotJSONObject) {
 		e.Reason = err.Error()
 	} else if wellFormed || errors.As(err, new(*json.UnmarshalTypeError)) {
-		e.Reason, e.typeMismatch = fmt.Sprintf("cannot be decoded into %T: %s", v, describeTypeMismatch(err)), true
+		e.Reason = fmt.Sprintf("cannot be decoded into %T: %s", v, describeTypeMismatch(err))
+		e.typeMismatch = true
 	}
 	return e
 }

@@ -87,14 +87,18 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	}
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})
-	s.seqAllocator, s.rangeAllocators = sequence.New(newSequenceCounters(s), cfg.SeqBlock), newRangeAllocators(s)
+	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
+	s.rangeAllocators = newRangeAllocators(s)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
 	return s, nil
 }
 
 func (s *Store) initBatchers(cfg batch.Config) {
-	cfg.WithTimeout, cfg.IsSharded = s.withOpTimeout, s.isSharded
-	loads, inserts, updates := cfg, cfg, cfg
+	cfg.WithTimeout = s.withOpTimeout
+	cfg.IsSharded = s.isSharded
+	loads := cfg
+	inserts := cfg
+	updates := cfg
 	loads.ReadOnly = true
 	// Callers can keep waiting for an overdue batch of inserts, because batch.Inserts interrupts a command that a transaction
 	// blocks. It cannot interrupt a command that waits for an unavailable shard, which would delay the inserts for healthy shards.
@@ -274,7 +278,8 @@ func (s *Store) awaitServer(ctx context.Context, uri string) error {
 	var loggedAt time.Time
 	var backoff mongox.Backoff
 	var serverErr error // the server's last error reply, reported even if a later ping only times out
-	for rejections, timeout := 0, firstPingTimeout; ; timeout = pingTimeout {
+	rejections := 0
+	for timeout := firstPingTimeout; ; timeout = pingTimeout {
 		err := s.ping(ctx, timeout)
 		if err == nil {
 			return nil

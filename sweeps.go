@@ -122,7 +122,9 @@ type pendingEntryBatch[E any] struct {
 func decodeEntriesFromDocs[E any](kind document.Kind, docs []bson.Raw, maxEntriesPerDoc int, read func(*document.Reader, bson.Raw) E, seq func(E) int64) (f pendingEntryBatch[E]) {
 	for _, doc := range docs {
 		docReader := document.ReadFound(doc)
-		before, lowest, damaged := len(f.entries), int64(math.MaxInt64), false
+		before := len(f.entries)
+		lowest := int64(math.MaxInt64)
+		damaged := false
 		for _, raw := range docReader.Documents(kind.Field()) {
 			r := document.ReadFound(doc)
 			e := read(r, raw)
@@ -229,7 +231,8 @@ func (s *Store) sendAcks(ctx context.Context, groups []*acksForExecutionAndLease
 	}
 	var plain []mongo.WriteModel // acks without a lease token cannot lose a lease, so one bulk write sends them all
 	for _, a := range groups {
-		filter, update := a.firstEntryKey.executionFilter(), any(document.PullUpdate(a.keys))
+		filter := a.firstEntryKey.executionFilter()
+		update := any(document.PullUpdate(a.keys))
 		if a.firstEntryKey.leaseToken != "" {
 			update = document.AckUpdate(a.keys, false)
 		} else if len(groups) > 1 {
@@ -268,9 +271,12 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		return nil, err
 	}
 	ctx = withoutSession(ctx)
-	at, canRepair := document.Seconds(now), true
+	at := document.Seconds(now)
+	canRepair := true
 	var due []Timer
-	for from, documents := math.Inf(-1), s.entriesPerDocByKind[document.Timers].documentsNeeded(limit); ; {
+	from := math.Inf(-1)
+	documents := s.entriesPerDocByKind[document.Timers].documentsNeeded(limit)
+	for {
 		docs, err := s.findExecutionDocs(ctx, document.DueTimersQuery(from, at, limit, documents))
 		if err != nil {
 			return nil, wrapDriverError("read due timers", "", err)
@@ -289,7 +295,8 @@ func (s *Store) DueTimers(ctx context.Context, now time.Time, limit int) ([]Time
 		if !canRepair { // documents whose timer_at could not be corrected will match again, so fetch more to get past them
 			found.unreadableDocCount += len(found.idsWithStaleEarliestTimer)
 		}
-		from, documents = found.minFireTimeOfUnfetchedDocs, limit+1+2*found.unreadableDocCount // resume at the last fire time seen, inclusive
+		from = found.minFireTimeOfUnfetchedDocs // resume at the last fire time seen, inclusive
+		documents = limit + 1 + 2*found.unreadableDocCount
 	}
 }
 

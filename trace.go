@@ -115,7 +115,8 @@ func (s *Store) ReadTrace(ctx context.Context, id string, steps any) error {
 	}
 	doc, err := s.readExecutionFields(withoutSession(ctx), s.durableReader, "read trace of", id, document.TraceOnly)
 	if errors.Is(err, ErrNotFound) {
-		doc, err = rawbson.Empty, nil
+		doc = rawbson.Empty
+		err = nil
 	}
 	if err != nil {
 		return err

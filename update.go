@@ -197,7 +197,8 @@ func (s *Store) CreateChild(ctx context.Context, e SpawnEntry, child Execution, 
 	if h.Version != 0 {
 		return CommitResult{}, invalidFieldError("child", "must be a new execution with Version 0")
 	}
-	h.ID, h.ParentID = e.ChildID, e.ParentID
+	h.ID = e.ChildID
+	h.ParentID = e.ParentID
 	res, err := s.Commit(ctx, child, ch)
 	if _, conflict := err.(*ConflictError); !conflict { // a conflict means that the child's ID is taken, perhaps by an earlier call
 		return res, err

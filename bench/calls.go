@@ -73,7 +73,9 @@ func callerScalingOf(name string, items int) runFunc {
 			return nil, err
 		}
 		many := few
-		few.name, many.name, many.callers = "few", "many", manyCallers
+		few.name = "few"
+		many.name = "many"
+		many.callers = manyCallers
 		n := t.size(items, manyCallers)
 		return t.alternate(ctx, throughputRounds, throughput(n, few), throughput(n, many))
 	}

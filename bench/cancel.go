@@ -28,7 +28,8 @@ const treeCommand = "tree"
 const grandchildrenPerChild = 10
 
 func measureCancellation(ctx context.Context, t *testbed) (samples, error) {
-	children, slowest := t.size(9, 1), time.Duration(0)
+	children := t.size(9, 1)
+	slowest := time.Duration(0)
 	got := samples{"limit": {2_000_000}}
 	err := withFleet(ctx, t.newDatabase(), fleetConfig{}, func(f *fleet) error {
 		lines := make(chan string, 1000)
@@ -41,7 +42,8 @@ func measureCancellation(ctx context.Context, t *testbed) (samples, error) {
 		}
 		for round := range t.size(10, 1) {
 			took, err := cancelTree(ctx, f.members[0], strconv.Itoa(round), children, lines)
-			if slowest = max(slowest, took); err != nil {
+			slowest = max(slowest, took)
+			if err != nil {
 				return err
 			}
 		}
@@ -56,18 +58,22 @@ func cancelTree(ctx context.Context, m fleetMember, id string, children int, lin
 	runs := 1 + children*(1+grandchildrenPerChild)
 	root, err := m.workflow.Start(ctx, id, children)
 	var cancelledAt time.Time
-	seen, counts := map[string]bool{}, map[string]int{}
+	seen := map[string]bool{}
+	counts := map[string]int{}
 	for err == nil && counts["undone"] < runs {
 		var line string
-		if line, err = receive(ctx, lines); seen[line] {
+		line, err = receive(ctx, lines)
+		if seen[line] {
 			return 0, fmt.Errorf("a worker has repeated %q", line)
 		}
 		event, _, _ := strings.Cut(line, " ")
 		seen[line] = true
-		switch counts[event]++; {
+		counts[event]++
+		switch {
 		case event == "begun" && counts[event] == runs:
 			time.Sleep(rand.N(time.Second)) // so that the rounds meet different phases of the engines' polls
-			cancelledAt, err = time.Now(), m.engine.Cancel(ctx, id)
+			cancelledAt = time.Now()
+			err = m.engine.Cancel(ctx, id)
 		case event == "ended":
 			took = time.Since(cancelledAt)
 		}
@@ -101,7 +107,10 @@ func startTreeWorker(ctx context.Context, database string, lines chan<- string) 
 			lines <- scanner.Text()
 		}
 	}()
-	return func() { _, _ = worker.Process.Kill(), worker.Wait() }, nil
+	return func() {
+		_ = worker.Process.Kill()
+		_ = worker.Wait()
+	}, nil
 }
 
 // runTreeWorker has the default settings, so one process cannot execute the whole tree.

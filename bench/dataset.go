@@ -48,7 +48,8 @@ func (t *testbed) millionTimers(ctx context.Context) (*dataset, error) {
 		if err != nil {
 			return nil, err
 		}
-		t.manyTimers, t.databases = d, t.databases[:len(t.databases)-1]
+		t.manyTimers = d
+		t.databases = t.databases[:len(t.databases)-1]
 	}
 	return t.manyTimers, nil
 }

@@ -44,7 +44,8 @@ func (t *testbed) admissionRate(name string, keys int) variant {
 
 // measureSlotUse executes one run whose parallel steps all need a slot.
 func measureSlotUse(ctx context.Context, t *testbed) (samples, error) {
-	slots, log := t.size(20, 4), newWorkLog(t.size(200, 12))
+	slots := t.size(20, 4)
+	log := newWorkLog(t.size(200, 12))
 	shortest := time.Duration(t.size(200, 5)) * time.Millisecond
 	random := rand.New(rand.NewPCG(1, 2))
 	var branches []func(*flow.Context) error

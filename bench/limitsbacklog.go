@@ -43,7 +43,8 @@ type fullKeyQueue struct {
 }
 
 func measureBacklog(ctx context.Context, t *testbed) (samples, error) {
-	empty, backlog := t.newFullKeyQueue(0), t.newFullKeyQueue(t.size(1_000_000, 2_000))
+	empty := t.newFullKeyQueue(0)
+	backlog := t.newFullKeyQueue(t.size(1_000_000, 2_000))
 	for _, q := range []*fullKeyQueue{empty, backlog} {
 		if err := errors.Join(q.takeSlot(ctx), q.insertWaiters(ctx)); err != nil {
 			return nil, err

@@ -32,7 +32,8 @@ func (l *workLog) sleep(d time.Duration) {
 	end := time.Since(l.origin)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.spans = append(l.spans, span{start, end}); len(l.spans) == l.want {
+	l.spans = append(l.spans, span{start, end})
+	if len(l.spans) == l.want {
 		close(l.complete)
 	}
 }
@@ -71,7 +72,8 @@ func (t timeline) mostAtOnce() (most int) {
 // percentInUse returns the share of slot time that the spans fill, from the first start until the last. After that no
 // step waits, so a free slot is no loss.
 func (t timeline) percentInUse(slots int) float64 {
-	first, last := t[0].start, t[len(t)-1].start
+	first := t[0].start
+	last := t[len(t)-1].start
 	var busy time.Duration
 	for _, s := range t {
 		busy += min(s.end, last) - s.start

@@ -62,7 +62,8 @@ func (c sizeCase) measure(ctx context.Context, t *testbed) (samples, error) {
 		}
 		if t.short { // one size reaches all the code
 			err := l.measureAt(ctx, got, "large", c.executed+100, 2)
-			got["small"+commandsSuffix], got["small"+trafficSuffix] = got["large"+commandsSuffix], got["large"+trafficSuffix]
+			got["small"+commandsSuffix] = got["large"+commandsSuffix]
+			got["small"+trafficSuffix] = got["large"+trafficSuffix]
 			return err
 		}
 		const runs = 17 // a split limit moves this many keys to records at once
@@ -147,7 +148,8 @@ func (l *growingLimit) executeWithoutWait(ctx context.Context, key string) error
 
 // growTo inserts copies of l.record. It copies a holder's run first, because a sweep deletes a holder that has none.
 func (l *growingLimit) growTo(ctx context.Context, users int) error {
-	first, key := l.users, l.record.Lookup("_id", "key").StringValue()
+	first := l.users
+	key := l.record.Lookup("_id", "key").StringValue()
 	ticket, isHolder := l.record.Lookup("_id", "ticket").StringValueOK()
 	insertCopies := func(coll *mongo.Collection, document bson.Raw) error {
 		return insertAll(ctx, coll, users-first, func(k int) any {
@@ -177,7 +179,8 @@ func (l *growingLimit) measureAt(ctx context.Context, got samples, name string, 
 		return err
 	}
 	// The last user is a copy, so these runs use up its quota only if the engine counts the copies.
-	last, quota := ticketOf(userKey(users-1)), max(l.limit.PerKey.Rate, l.limit.PerKey.Concurrency)
+	last := ticketOf(userKey(users - 1))
+	quota := max(l.limit.PerKey.Rate, l.limit.PerKey.Concurrency)
 	err := harness.RunConcurrently(ctx, limitCallers, quota-1, func(ctx context.Context, _, _ int) error {
 		return l.members[0].start(ctx, sample.NewID(), l.input, last)
 	})
@@ -205,14 +208,16 @@ func (l *growingLimit) measureAt(ctx context.Context, got samples, name string, 
 func (l *growingLimit) executeOnSchedule(ctx context.Context, runs int) (took []float64, _ error) {
 	next := time.Now()
 	for i := range runs {
-		key, start := userKey(i*l.users/runs), time.Now()
+		key := userKey(i * l.users / runs)
+		start := time.Now()
 		if i%2 == 1 {
 			key += "-new"
 		}
 		if err := l.executeWithoutWait(ctx, key); err != nil {
 			return nil, err
 		}
-		took, next = append(took, harness.Micros(time.Since(start))), next.Add(l.interval)
+		took = append(took, harness.Micros(time.Since(start)))
+		next = next.Add(l.interval)
 		time.Sleep(time.Until(next))
 	}
 	return took, nil

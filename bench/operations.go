@@ -36,7 +36,8 @@ func (t *testbed) newOperation(ctx context.Context, name string, executions int)
 		}
 	}
 	o, err = f.operation(ctx, kind)
-	o.name, o.executions = name, executions
+	o.name = name
+	o.executions = executions
 	if o.callers == 0 {
 		o.callers = defaultCallers
 	}

@@ -28,7 +28,10 @@ func measureOutboxClaim(ctx context.Context, t *testbed, _ []row) (samples, erro
 
 // newOutboxClaim returns an operation that claims 10 of 100 due deliveries.
 func (t *testbed) newOutboxClaim(ctx context.Context, name string, waiting int) (operation, error) {
-	const due, limit = 100, 10
+	const (
+		due   = 100
+		limit = 10
+	)
 	o, err := t.newOutbox(ctx)
 	if err == nil && waiting > 0 {
 		err = o.insertWaiting(ctx, waiting)
@@ -77,8 +80,11 @@ func (o *outboxFixture) insertWaiting(ctx context.Context, n int) error {
 	}
 	delete(model, "suspect_since") // only the first waiting delivery is marked for repair
 	return insertAll(ctx, o.deliveries, n-1, func(k int) any {
-		delivery, id := maps.Clone(model), fmt.Sprintf("waiting-%08d", k)
-		delivery["_id"], delivery["event_id"], delivery["sequence"] = outboxHandlers[0]+":"+id, id, int64(k+3)
+		delivery := maps.Clone(model)
+		id := fmt.Sprintf("waiting-%08d", k)
+		delivery["_id"] = outboxHandlers[0] + ":" + id
+		delivery["event_id"] = id
+		delivery["sequence"] = int64(k + 3)
 		return delivery
 	})
 }

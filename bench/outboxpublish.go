@@ -83,7 +83,8 @@ func measurePublish(ctx context.Context, t *testbed, _ []row) (samples, error) {
 	if err != nil {
 		return nil, err
 	}
-	publish.callers, raw.callers = publishers, publishers
+	publish.callers = publishers
+	raw.callers = publishers
 	items := t.size(320, publishers)
 	got, err := t.alternate(ctx, throughputRounds, throughput(items, publish), throughput(items, raw))
 	if err != nil {

@@ -52,8 +52,10 @@ func servicesOf(open func(library, context.Context, overload.Observer) (overload
 
 // measureOverload runs one trial for each revision, and prints and returns the row's result.
 func measureOverload(ctx context.Context, t *testbed, r row) (result, error) {
-	start, plan := time.Now(), selectOverloadPlan(t.short)
-	got, figures := samples{}, map[string]*overload.Figures{}
+	start := time.Now()
+	plan := selectOverloadPlan(t.short)
+	got := samples{}
+	figures := map[string]*overload.Figures{}
 	for _, prefix := range []string{"", basePrefix} {
 		open := r.services[prefix]
 		if open == nil {
@@ -65,11 +67,15 @@ func measureOverload(ctx context.Context, t *testbed, r row) (result, error) {
 		}
 		got.add(prefix+r.measured, plan.TotalSeconds(&f))
 		got.add(prefix+r.baseline, plan.IdealSeconds())
-		f.Peak, f.Offered, f.Throughput, f.NormalP90 = roundSignificant(f.Peak), roundSignificant(f.Offered), roundSignificant(f.Throughput), roundSignificant(f.NormalP90)
+		f.Peak = roundSignificant(f.Peak)
+		f.Offered = roundSignificant(f.Offered)
+		f.Throughput = roundSignificant(f.Throughput)
+		f.NormalP90 = roundSignificant(f.NormalP90)
 		figures[prefix] = &f
 	}
 	res := r.result(got, t.environment)
-	res.Overload, res.OverloadBefore = figures[""], figures[basePrefix]
+	res.Overload = figures[""]
+	res.OverloadBefore = figures[basePrefix]
 	res.print(time.Since(start))
 	printOverload(res, !t.short)
 	return res, nil

@@ -26,7 +26,8 @@ func measureQueryScaling(ctx context.Context, t *testbed, _ []row) (samples, err
 	if err != nil {
 		return nil, err
 	}
-	all, usual := samples{}, t.size(10_000, 1_000)
+	all := samples{}
+	usual := t.size(10_000, 1_000)
 	for _, q := range []query{{"claim", 100, prepareClaim}, {"timers", usual, prepareDueTimers}, {"list", usual, prepareList}, {"outbox", usual, preparePendingOutbox}} {
 		small, err := t.newDataset(ctx, "", smallTimer, q.smallSize)
 		if err != nil {
@@ -37,7 +38,8 @@ func measureQueryScaling(ctx context.Context, t *testbed, _ []row) (samples, err
 		if err := errors.Join(smallErr, largeErr); err != nil {
 			return nil, err
 		}
-		onSmall.name, onLarge.name = q.name+" small", q.name+" large"
+		onSmall.name = q.name + " small"
+		onLarge.name = q.name + " large"
 		got, err := t.alternate(ctx, 11, latencies(t.size(10, 2), onSmall, onLarge))
 		if err != nil {
 			return nil, err
@@ -76,7 +78,8 @@ func prepareDueTimers(_ context.Context, d *dataset) (operation, error) {
 // prepareList pages through the collection to get the cursor at 90 %.
 func prepareList(ctx context.Context, d *dataset) (operation, error) {
 	const pageSize = 50
-	store, cursor := d.current().Library, ""
+	store := d.current().Library
+	cursor := ""
 	for listed := 0; listed < d.size/10*9; {
 		page, err := store.List(ctx, mongostore.ListOptions{Limit: d.size / 100, Cursor: cursor})
 		if err != nil {

@@ -27,7 +27,8 @@ func (f fixture) rawInsertMany(ctx context.Context) (operation, error) {
 	if err != nil {
 		return operation{}, err
 	}
-	coll, verify := executionsOf(f.db), f.verifyCommits(0)
+	coll := executionsOf(f.db)
+	verify := f.verifyCommits(0)
 	var encoded []any
 	var used atomic.Int64
 	return operation{
@@ -60,7 +61,8 @@ func (f fixture) rawFindMany(ctx context.Context) (operation, error) {
 		return operation{}, err
 	}
 	ids, err := f.insertExecutions(ctx)
-	coll, projection := executionsOf(f.db), options.Find().SetProjection(bson.Raw(fields))
+	coll := executionsOf(f.db)
+	projection := options.Find().SetProjection(bson.Raw(fields))
 	return operation{callers: rawBatchCallers, itemsPerCall: rawBatchSize, call: func(ctx context.Context, k int) error {
 		first := k * rawBatchSize % len(ids)
 		cursor, err := coll.Find(ctx, bson.M{"_id": bson.M{"$in": ids[first : first+rawBatchSize]}}, projection)
@@ -81,7 +83,8 @@ func (f fixture) rawLoad(forEvent bool) func(context.Context, string) error {
 	if forEvent {
 		fields = append(fields, bson.E{Key: "processed", Value: bson.M{"$elemMatch": bson.M{"$eq": "a new event"}}})
 	}
-	coll, projection := executionsOf(f.db), options.FindOne().SetProjection(fields)
+	coll := executionsOf(f.db)
+	projection := options.FindOne().SetProjection(fields)
 	return func(ctx context.Context, id string) error {
 		var stored struct{ Data string }
 		if err := coll.FindOne(ctx, bson.D{{Key: "_id", Value: id}}, projection).Decode(&stored); err != nil {
@@ -98,7 +101,8 @@ func (f fixture) rawLoad(forEvent bool) func(context.Context, string) error {
 // newRawCommitter is the baseline of workload.Store.NewCommitter: an update with a compare-and-swap on the
 // version. It allocates no sequence numbers.
 func (f fixture) newRawCommitter(ctx context.Context, full bool) (func(context.Context) error, error) {
-	coll, order := executionsOf(f.db), workload.NewOrder(sample.NewID())
+	coll := executionsOf(f.db)
+	order := workload.NewOrder(sample.NewID())
 	order.Version = 1
 	_, err := coll.InsertOne(ctx, bson.M{
 		"_id": order.ID, "definition_id": order.DefinitionID, "version": order.Version, "data": encodeJSON(order),

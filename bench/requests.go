@@ -107,13 +107,15 @@ func (c askCase) prepare(ctx context.Context, calls int) (operation, error) {
 }
 
 func measureAskLatency(ctx context.Context, t *testbed) (got samples, err error) {
-	calls, replies := t.size(15, 1), t.size(100, 2)
+	calls := t.size(15, 1)
+	replies := t.size(100, 2)
 	err = withFleet(ctx, t.newDatabase(), echoConfig, func(f *fleet) (err error) {
 		f.launch(ctx)
 		if err := f.addMember(echoConfig); err != nil { // after the launch, so that this engine executes nothing
 			return err
 		}
-		local, remote := f.members[0], f.members[1]
+		local := f.members[0]
+		remote := f.members[1]
 		cases := []askCase{
 			{"ask", local, answerForever, 0}, {"signal", local, returnOnSignal, 0},
 			{"remote ask", remote, answerForever, 0}, {"remote signal", remote, returnOnSignal, 0},
@@ -134,7 +136,8 @@ func measureAskLatency(ctx context.Context, t *testbed) (got samples, err error)
 }
 
 func measureAskBurst(ctx context.Context, t *testbed) (samples, error) {
-	callers, got := t.size(1_000, 10), samples{}
+	callers := t.size(1_000, 10)
+	got := samples{}
 	return got, withFleet(ctx, t.newDatabase(), echoConfig, func(f *fleet) error {
 		f.launch(ctx)
 		for name, runs := range map[string]int{"many": callers, "one": 1} {
@@ -163,11 +166,13 @@ func measureAskPolls(ctx context.Context, t *testbed) (samples, error) {
 
 // pollRate counts the commands of waiting callers. Only afterwards does it launch the engine, which must answer them all.
 func (t *testbed) pollRate(name string, runs, callers int) variant {
-	untilLongestInterval, window := time.Duration(t.size(11, 0))*time.Second, time.Duration(t.size(5_000, 100))*time.Millisecond
+	untilLongestInterval := time.Duration(t.size(11, 0)) * time.Second
+	window := time.Duration(t.size(5_000, 100)) * time.Millisecond
 	hasAllRequests := func(d *flow.Description) bool { return int(d.Summary.Version) > callers/runs }
 	return func(ctx context.Context, got samples) error {
 		return withFleet(ctx, t.newDatabase(), echoConfig, func(f *fleet) error {
-			m, ids := f.members[0], make([]string, runs)
+			m := f.members[0]
+			ids := make([]string, runs)
 			for i := range ids {
 				ids[i] = strconv.Itoa(i)
 				if err := m.start(ctx, ids[i], answerForever, flow.Ticket{}); err != nil {
@@ -215,7 +220,8 @@ func (t *testbed) stepsCost(name string, setsState bool) variant {
 		return withFleet(ctx, t.newDatabase(), config, func(f *fleet) error {
 			f.launch(ctx)
 			time.Sleep(settleTime)
-			m, start := f.members[0], time.Now()
+			m := f.members[0]
+			start := time.Now()
 			handle, err := m.workflow.Start(ctx, name, t.size(200, 3))
 			if err == nil {
 				_, err = handle.Result(ctx)

@@ -50,7 +50,8 @@ func (e environment) String() string {
 }
 
 func (r row) result(got samples, env environment) result {
-	measured, baseline := got[r.measured], got[r.baseline]
+	measured := got[r.measured]
+	baseline := got[r.baseline]
 	all := ratios(measured, baseline)
 	res := result{
 		Name: r.name, Unit: r.unit, Rounds: len(all), Environment: env,

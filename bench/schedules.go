@@ -18,7 +18,10 @@ import (
 
 // This file measures whether the cost of the schedules of cron.Register grows with their number.
 
-const idleSuffix, memorySuffix = "/idle", "/memory"
+const (
+	idleSuffix   = "/idle"
+	memorySuffix = "/memory"
+)
 
 // yesterday is the clock under which the schedules are set, so that they are all due for an engine with the system's clock.
 type yesterday struct{}
@@ -88,8 +91,10 @@ func setSchedules(ctx context.Context, db *mongo.Database, n int) error {
 }
 
 func measureDueSchedules(ctx context.Context, f *fleet, got samples, name string, n int) error {
-	heap, peak := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}, uint64(0)
-	began, before := time.Now(), f.commands.Load()
+	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	peak := uint64(0)
+	began := time.Now()
+	before := f.commands.Load()
 	f.launch(ctx)
 	err := awaitSchedules(ctx, f.db, n, n, func() {
 		metrics.Read(heap)

@@ -40,7 +40,8 @@ type streamReport struct {
 }
 
 func measureStreams(ctx context.Context, t *testbed) (samples, error) {
-	runs, items := t.size(200, 4), t.size(1_000, 10)
+	runs := t.size(200, 4)
+	items := t.size(1_000, 10)
 	config := fleetConfig{workers: runs, workflow: func(c *flow.Context, run int) error {
 		offset := streamItemInterval * time.Duration(run) / time.Duration(runs)
 		return flow.Do(c, "emit", func(ctx context.Context) error { return emitSteadily(ctx, items, offset) })
@@ -122,7 +123,8 @@ func runStreamChild(ctx context.Context, database, count string) error {
 		return err
 	}
 	fmt.Println("connected")
-	delays, errs := make([][]float64, runs), make([]error, runs)
+	delays := make([][]float64, runs)
+	errs := make([]error, runs)
 	var readers sync.WaitGroup
 	for i := range runs {
 		readers.Go(func() { delays[i], errs[i] = readDelays(ctx, engine, strconv.Itoa(i)) })

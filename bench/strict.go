@@ -32,7 +32,8 @@ func (c strictCase) measure(ctx context.Context, t *testbed) (samples, error) {
 func (c strictCase) variant(t *testbed, name string, strict bool) variant {
 	return func(ctx context.Context, got samples) error {
 		return withFleet(ctx, t.newDatabase(), fleetConfig{workers: c.callers, strict: strict}, func(f *fleet) error {
-			m, runs := f.members[0], t.size(c.runs, 4)
+			m := f.members[0]
+			runs := t.size(c.runs, 4)
 			workflow := flow.Register(m.engine, "steps", c.execute)
 			f.launch(ctx)
 			// The first trial opens the connections.
@@ -57,7 +58,8 @@ func (c strictCase) execute(fc *flow.Context, job sample.Job) (_ int, err error)
 }
 
 func (c strictCase) runTrial(ctx context.Context, f *fleet, w *flow.Workflow[sample.Job, int], got samples, name string, runs int) error {
-	m, ids := f.members[0], make([]string, runs)
+	m := f.members[0]
+	ids := make([]string, runs)
 	start := func(ctx context.Context, i int) error {
 		ids[i] = sample.NewID()
 		_, err := w.Start(ctx, ids[i], sample.NewJob(i))

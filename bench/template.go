@@ -47,7 +47,10 @@ var unordered = options.InsertMany().SetOrdered(false)
 
 // insertAll inserts n documents in large batches.
 func insertAll(ctx context.Context, coll *mongo.Collection, n int, document func(k int) any) error {
-	const batchSize, callers = 2000, 2
+	const (
+		batchSize = 2000
+		callers   = 2
+	)
 	return harness.RunConcurrently(ctx, callers, (n+batchSize-1)/batchSize, func(ctx context.Context, _, batch int) error {
 		var documents []any
 		for k := batch * batchSize; k < min((batch+1)*batchSize, n); k++ {

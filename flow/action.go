@@ -149,14 +149,16 @@ func (c *Context) recordAction(s *step) {
 	input, err := s.encodeInput()
 	c.blockIfInvalid("Action.Do", err)
 	c.storeForNextLeaseHolder(&checkpoint{Name: runformat.ActionKind.Call(s.name), Kind: runlog.KindAction, Action: s.action, Data: input})
-	s.encodeInput, s.IgnoreCancel = nil, true
+	s.encodeInput = nil
+	s.IgnoreCancel = true
 }
 
 // storeForNextLeaseHolder inserts cp, and then checks that this process still holds the lease. A process that takes over the run does the
 // reverse: it takes the lease, and then reads the checkpoints. So either the new holder finds cp, or this process notices the new holder
 // and stops. Otherwise a stalled process could charge a customer after the run has failed, and nothing would refund the charge.
 func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
-	a, before := c.activation, c.cancelGuard
+	a := c.activation
+	before := c.cancelGuard
 	c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
 	c.cancelGuard.storedValueWithoutEffect(before)
 	c.stopIf(a.view.refreshUnlessReadSince(time.Now()))
@@ -197,7 +199,8 @@ func Keep(c *Context) {
 	defer c.endCall()
 	a := c.activation
 	steps := slices.DeleteFunc(c.passedActions, a.history.IsKept)
-	if c.passedActions = nil; len(steps) == 0 {
+	c.passedActions = nil
+	if len(steps) == 0 {
 		return
 	}
 	// Name the checkpoint after the last step. No stored Keep has that name, because steps holds only steps that are not kept yet.
@@ -265,7 +268,9 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	case !r.Cancel && continues:
 		c.stopIf(bugf("ContinueAsNew would forget the open actions %s; call Keep after them, or cancel the run to undo them", quoteNames(steps)))
 	case continues:
-		o.status, o.message, o.value = runformat.Cancelled, ErrCancelled.Error(), payload{}
+		o.status = runformat.Cancelled
+		o.message = ErrCancelled.Error()
+		o.value = payload{}
 	}
 	if a.dryRuns.isActive() {
 		return o

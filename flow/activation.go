@@ -67,9 +67,18 @@ func (e *Engine) newActivation(ctx context.Context) *activation {
 		a.values = new(valueChecker)
 	}
 	a.branches = newBranchSet(ctx, &a.stateMu)
-	a.calls.mu, a.clean.mu, a.interruptions.mu = &a.stateMu, &a.stateMu, &a.stateMu
-	a.view.activation, a.pipeline.activation, a.syncer.activation, a.position.activation = a, a, a, a
-	a.signals.activation, a.tickets.activation, a.children.activation, a.dryRuns.activation, a.publisher.activation = a, a, a, a, a
+	a.calls.mu = &a.stateMu
+	a.clean.mu = &a.stateMu
+	a.interruptions.mu = &a.stateMu
+	a.view.activation = a
+	a.pipeline.activation = a
+	a.syncer.activation = a
+	a.position.activation = a
+	a.signals.activation = a
+	a.tickets.activation = a
+	a.children.activation = a
+	a.dryRuns.activation = a
+	a.publisher.activation = a
 	return a
 }
 
@@ -110,7 +119,8 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	}
 	a.dryRuns.planIfCancelled()
 	err := a.executeAndCommit()
-	if a.children.cancelAllIfRunEndedOrCancelled(err); err == nil {
+	a.children.cancelAllIfRunEndedOrCancelled(err)
+	if err == nil {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -238,11 +248,13 @@ func (a *activation) WriteContext() (context.Context, context.CancelFunc) {
 
 // loadRun sets the activation's event and its initial run.
 func (a *activation) loadRun(event mongostore.OutboxEntry) error {
-	a.event, a.initial = event, new(run)
+	a.event = event
+	a.initial = new(run)
 	v := &a.view
 	var isHandedOver bool
 	if v.readAt, v.readAtSystemTime, isHandedOver = a.leases.LoadHandedOver(a.ctx, event.ExecutionID, a.initial); !isHandedOver {
-		v.readAt, v.readAtSystemTime = a.now(), time.Now()
+		v.readAt = a.now()
+		v.readAtSystemTime = time.Now()
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // read from the database: the copy that Store.Update caches may predate a Cancel
 	}
 	if a.initial.isAtFirstWakeEvent() { // this engine has held the lease since the run first became due, so no checkpoint can exist yet

@@ -73,7 +73,8 @@ func (l *attemptLog) dropFailuresLocked() { l.failed = nil }
 
 // applyLocked writes the failures into r. mayReachMore means that the replay may have yet to reach a step that failed earlier.
 func (l *attemptLog) applyLocked(r *run, mayReachMore bool) {
-	r.FailedAttempts, r.Failing = l.failed, l.longestFailingLocked(r, mayReachMore)
+	r.FailedAttempts = l.failed
+	r.Failing = l.longestFailingLocked(r, mayReachMore)
 }
 
 // longestFailingLocked returns the call that has been failing longest. It ignores steps that this replay has not reached, so that a step

@@ -29,7 +29,8 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 	} else if c.sawCancel {
 		c.stopIf(a.commitTimeout(a.view.latest().pendingDeadline())) // a child with a faster clock can report the deadline first
 		c.stopIf(a.view.commitIf(func(r *run) (mustCommit bool) {
-			cause, mustCommit = a.cancellationOf(r), r.CurrentCancellation().At.IsZero() // store a missing time, so that all replays agree
+			cause = a.cancellationOf(r)
+			mustCommit = r.CurrentCancellation().At.IsZero() // store a missing time, so that all replays agree
 			r.Cancelled = cause
 			return mustCommit
 		}))
@@ -64,7 +65,8 @@ func (r *run) markCancelled(at time.Time, reason string) {
 			cause.FirstLaterSignal = r.Signals[i].Number
 		}
 	}
-	r.Cancel, r.Cancelled = true, cause
+	r.Cancel = true
+	r.Cancelled = cause
 }
 
 // mustCancelBefore reports whether the named wait must return ErrCancelled instead of the signal s, because the cancellation arrived first.
@@ -107,13 +109,16 @@ func (c *Context) cancelStep(name string, state callState) *checkpoint {
 // withoutRepeatedCancel removes the lines of a joined error that only repeat ErrCancelled. Each cancelled branch adds one.
 func withoutRepeatedCancel(message string) string {
 	var kept []string
-	isReported, seen := false, map[string]bool{}
+	isReported := false
+	seen := map[string]bool{}
 	for line := range strings.SplitSeq(message, "\n") {
 		isCancel := strings.HasSuffix(line, ErrCancelled.Error())
 		if isCancel && (seen[line] || isReported && line == ErrCancelled.Error()) {
 			continue
 		}
-		kept, seen[line], isReported = append(kept, line), true, isReported || isCancel
+		kept = append(kept, line)
+		seen[line] = true
+		isReported = isReported || isCancel
 	}
 	return strings.Join(kept, "\n")
 }
@@ -223,7 +228,8 @@ func (r *run) hasInterruptedRetry() bool {
 // setCleanVersion records in r whether the run is clean after its next commit. Only a RUNNING or blocked run needs that record. An outdated
 // CleanVersion is not reset to 0: that would omit the field from the JSON, which makes the commit decode the whole run again.
 func (r *run) setCleanVersion(isClean bool) {
-	if r.CleanVersion = min(r.CleanVersion, r.Version); isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
+	r.CleanVersion = min(r.CleanVersion, r.Version)
+	if isClean && (r.Status == runformat.Running || r.Blocked.Pending) {
 		r.CleanVersion = r.Version + 1
 	}
 }
@@ -289,7 +295,8 @@ func (i *interruptions) hasRunEndedLocked() bool {
 // cannot fail the step. Instead, the loop in retryUntilStored cancels the step in its next iteration.
 func (c *Context) recordInterruption(s *step) {
 	var hasEnded bool
-	if c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() }); hasEnded {
+	c.activation.locked(func() { hasEnded = c.activation.interruptions.hasRunEndedLocked() })
+	if hasEnded {
 		c.stopIf(runlog.ErrRunEnded)
 	}
 	s.state.Interrupted = false
@@ -327,9 +334,13 @@ func (r *run) markTimedOut() {
 // clearCancellation clears the cancellation of a run that continues. It removes an expired deadline, which would cancel the run again.
 func (r *run) clearCancellation() {
 	if r.TimedOut {
-		r.Timeout, r.Deadline, r.Parent.Deadline = 0, time.Time{}, time.Time{}
+		r.Timeout = 0
+		r.Deadline = time.Time{}
+		r.Parent.Deadline = time.Time{}
 	}
-	r.Cancel, r.TimedOut, r.Parent.Cancelled = false, false, false
+	r.Cancel = false
+	r.TimedOut = false
+	r.Parent.Cancelled = false
 }
 
 // pendingDelayAndDeadline returns Pending entries for the run's start time and its deadline, if those still apply.

@@ -64,7 +64,8 @@ func startOrReplayChild[In, Out any](
 		return ch, nil, c.deliverCheckpointError(started, id)
 	}
 	ch = childRef{parent: a.generationID(), idAndQueue: stepOrChildRef{Child: id, Queue: w.engine.name}}
-	if resumes := a.initial.ResumedChildren[id]; o == nil {
+	resumes := a.initial.ResumedChildren[id]
+	if o == nil {
 		ch.resultCallName, result = c.replayLatestResume(runformat.ChildCall, id, resumes)
 	} else {
 		ch.resultCallName, result = c.markChildResultsReached(id, resumes)
@@ -73,7 +74,8 @@ func startOrReplayChild[In, Out any](
 	case started != nil:
 	case result != nil: // the child finished, but a crash lost its start checkpoint; avoid startChild, which would rerun a deleted child
 		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1}
-		started.At, started.Seq = result.At.Add(-result.Duration), result.Seq-1
+		started.At = result.At.Add(-result.Duration)
+		started.Seq = result.Seq - 1
 		if o != nil {
 			started.Data.JSON = attachedChildMarker
 		}
@@ -89,7 +91,8 @@ func startOrReplayChild[In, Out any](
 		c.log.addUndecided(lines...)
 		started = c.startChild(w.engine.queue, r, o != nil)
 	}
-	ch.startedAt, ch.isAttached = started.At, started.Data.JSON == attachedChildMarker
+	ch.startedAt = started.At
+	ch.isAttached = started.Data.JSON == attachedChildMarker
 	return ch, result, c.deliverCheckpointError(started, id)
 }
 
@@ -113,8 +116,11 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		mayBegin = c.mayBeginStepOrChild(changed)
 	}
 	c.log.writeUndecided()
-	since, seq := a.now(), a.calls.reserveSeqs(2)
-	child.ParentID, child.Carried, child.AncestorLimits = a.initial.ID, a.initial.Carried, a.initial.heldLimits(a.name)
+	since := a.now()
+	seq := a.calls.reserveSeqs(2)
+	child.ParentID = a.initial.ID
+	child.Carried = a.initial.Carried
+	child.AncestorLimits = a.initial.heldLimits(a.name)
 	child.Parent = runformat.ParentLink{
 		Queue: a.name, Generation: a.initial.Generation, Seq: seq, StartedAt: since, Resumes: a.initial.ResumedChildren[child.ID],
 		Restarts: a.initial.Restarts,
@@ -128,7 +134,9 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		a.clean.addUnresolvedAttempts(-1)
 	}
 	if errors.Is(err, mongostore.ErrExists) || existing != nil && existing.parentGeneration() != a.generationID() {
-		cp.Kind, cp.Message, err = runlog.KindError, "the ID belongs to a run that this call did not start", nil
+		cp.Kind = runlog.KindError
+		cp.Message = "the ID belongs to a run that this call did not start"
+		err = nil
 	}
 	c.stopIf(err)
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
@@ -136,7 +144,8 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		q.nudgeLimitAfterStart(a.ctx, stored.Ticket)
 		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
-	cp.At, cp.Seq = since, seq-1 // seq is reserved for the child's result, so the start sorts first even if it is stored later
+	cp.At = since
+	cp.Seq = seq - 1 // seq is reserved for the child's result, so the start sorts first even if it is stored later
 	cp = c.storeCheckpoint(c.addOrigin(cp))
 	a.clean.addUnresolvedAttempts(-1)
 	return cp
@@ -197,7 +206,8 @@ func (ch *Child[Out]) Wait(c *Context) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Wait", ch.source().validate(c, "the child"))
-	cp, call := c.activation.children.replayOrAwaitResult(c, ch.child), ch.child.idAndQueue
+	cp := c.activation.children.replayOrAwaitResult(c, ch.child)
+	call := ch.child.idAndQueue
 	c.log.setMode(logIfNextCallIsNew)
 	return decodeCallResult[Out](c, cp, c.noteResumableFailure(c.deliverCheckpointError(cp, call.Child), call))
 }
@@ -244,8 +254,10 @@ func (s *childSet) attach(c *Context, q *queue, child *run) {
 		return mustCommit
 	}))
 	s.hasAttachedAny.Store(true)
-	r, link := c.recentRun(time.Time{}), &child.Parent
-	link.Attached, link.Compensates = true, c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
+	r := c.recentRun(time.Time{})
+	link := &child.Parent
+	link.Attached = true
+	link.Compensates = c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
 	if !link.Compensates {
 		link.Deadline = r.pendingDeadline()
 	}
@@ -328,7 +340,8 @@ func (s *childSet) addWaiters(name string, n int) {
 		return
 	}
 	awaited, ok := s.awaitedResults[name]
-	if awaited.waiters += n; !ok {
+	awaited.waiters += n
+	if !ok {
 		awaited.wakeupsAtLastCheck = a.initial.Wakeups
 	}
 	s.awaitedResults = withKey(s.awaitedResults, name, awaited)
@@ -355,7 +368,8 @@ func (s *childSet) pendingCallsLocked() (children []Pending) {
 // awaitChild waits for the checkpoint with a child's result. If the parent is cancelled, the wait for a child of RunChild ends at once. A
 // child of StartChild is cancelled too, so the wait for it lasts until it has finished.
 func (c *Context) awaitChild(ch childRef) *checkpoint {
-	a, name := c.activation, ch.resultCallName
+	a := c.activation
+	name := ch.resultCallName
 	if a.initial.WasResumed() {
 		if cp := c.reopenChildOrReadResult(name, ch.idAndQueue, ch.startedAt); cp != nil {
 			return c.storeCheckpoint(cp)
@@ -504,7 +518,8 @@ func (r *run) resultForParent(name string, now time.Time) *checkpoint {
 	case r.Status == runformat.Cancelled && r.Parent.Cancelled:
 		cp.Kind = runlog.KindCancelled
 	case r.Status != runformat.Done:
-		cp.Kind, cp.Message = runlog.KindError, r.Outcome
+		cp.Kind = runlog.KindError
+		cp.Message = r.Outcome
 	}
 	return cp
 }
@@ -554,7 +569,8 @@ func (all *parentWakes) share(ctx context.Context, parent generationID, wake fun
 func (all *parentWakes) end(parent generationID, w *parentWake) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if close(w.done); all.latest[parent] == w {
+	close(w.done)
+	if all.latest[parent] == w {
 		delete(all.latest, parent)
 	}
 }
@@ -589,7 +605,8 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 // Earlier releases record the count only in the suffix that ChildID appends. A run without StartedAt comes from a release that has no count
 // at all, so none of its children counts as a leftover.
 func (a *activation) isLeftover(child *run) bool {
-	r, link := a.initial, child.Parent
+	r := a.initial
+	link := child.Parent
 	return child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
 		!r.StartedAt.IsZero() && (link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
 }

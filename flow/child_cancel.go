@@ -79,7 +79,8 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCa
 		if !link.Compensates { // a child that compensates was started after the parent's cancellation
 			r.markCancelled(cmp.Or(f.cause.At, e.now()), f.cause.Reason)
 		}
-		if link.Cancelled = reason == parentCancelled; f.beforeCancel != nil {
+		link.Cancelled = reason == parentCancelled
+		if f.beforeCancel != nil {
 			return f.beforeCancel()
 		}
 		return nil
@@ -140,7 +141,8 @@ func (s *childSet) cancelAllIfParentReturned(o outcome) error {
 // The commit also checks the lease, so that a former holder cannot cancel a child that Resume has reopened.
 func (s *childSet) forbidResume() error {
 	return s.activation.view.commitIf(func(r *run) (mustCommit bool) {
-		mustCommit, r.ChildrenAbandoned = !r.ChildrenAbandoned, true
+		mustCommit = !r.ChildrenAbandoned
+		r.ChildrenAbandoned = true
 		return mustCommit
 	})
 }
@@ -153,12 +155,14 @@ func (s *childSet) forbidResume() error {
 func (s *childSet) cancelAllIfRunEndedOrCancelled(err error) {
 	a := s.activation
 	var hasRunEnded bool
-	if a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() }); !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {
+	a.locked(func() { hasRunEnded = a.interruptions.hasRunEndedLocked() })
+	if !s.hasAttachedAny.Load() || err == nil && !hasRunEnded {
 		return
 	}
 	ctx, cancel := a.WriteContext()
 	defer cancel()
-	r, f := new(run), a.view.latest().childCancellation()
+	r := new(run)
+	f := a.view.latest().childCancellation()
 	err = a.leases.LoadCurrent(ctx, a.initial.ID, r)
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound), err == nil && !r.isUnfinishedIn(a.initial.Generation):

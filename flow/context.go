@@ -201,10 +201,12 @@ func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
 func (c *Context) replayOrStoreValue(name string, choose func() payload) *checkpoint {
 	a := c.activation
 	cp := a.history.Get(name)
-	if c.reserveName(name, cp); cp == nil {
+	c.reserveName(name, cp)
+	if cp == nil {
 		c.mapItem.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: choose()}
-		if before := c.cancelGuard; !a.dryRuns.isActive() {
+		before := c.cancelGuard
+		if !a.dryRuns.isActive() {
 			cp = c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
 			c.cancelGuard.storedValueWithoutEffect(before)
 		}
@@ -230,7 +232,8 @@ func (c *Context) replayLatestResume(checkpointName func(string, int) string, ca
 
 // stampCheckpoint sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
 func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
-	cp.At, cp.Seq = c.activation.now(), c.activation.calls.reserveSeqs(1)
+	cp.At = c.activation.now()
+	cp.Seq = c.activation.calls.reserveSeqs(1)
 	cp.Duration = max(cp.At.Sub(since), 0)
 	return c.addOrigin(cp)
 }
@@ -350,9 +353,11 @@ type callTable struct {
 
 // restore copies the stored calls that still have no checkpoint. A call is not marked as pending until the replay reaches it again.
 func (t *callTable) restore(stored map[string]callState, history *runlog.History) {
-	t.byName, t.lastSeq = map[string]callState{}, history.LastSeq
+	t.byName = map[string]callState{}
+	t.lastSeq = history.LastSeq
 	for name, call := range stored {
-		if call.Pending = false; history.Get(name) == nil && call.Select == "" { // omit a Select's signals: its replay adds them again
+		call.Pending = false
+		if history.Get(name) == nil && call.Select == "" { // omit a Select's signals: its replay adds them again
 			t.byName[name] = call
 		}
 	}
@@ -390,7 +395,8 @@ func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
 // noteCheckpointLocked records that the call of cp has finished. It raises lastSeq to cp.Seq, which can be higher if another process has
 // stored cp. Otherwise later checkpoints would get lower sequence numbers than cp, and a Rewind to cp would wrongly keep them.
 func (t *callTable) noteCheckpointLocked(cp *checkpoint) {
-	t.hasNewCheckpoint, t.lastSeq = true, max(t.lastSeq, cp.Seq)
+	t.hasNewCheckpoint = true
+	t.lastSeq = max(t.lastSeq, cp.Seq)
 	t.removeLocked(cp.Name)
 }
 
@@ -443,10 +449,12 @@ func (p *replayPosition) restore(calls map[string]callState) {
 
 // markCallReached notes that the branch has reached a call. cp is its checkpoint or nil.
 func (c *Context) markCallReached(name string, cp *checkpoint) (isDuplicate bool) {
-	a, p := c.activation, &c.activation.position
+	a := c.activation
+	p := &c.activation.position
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	isDuplicate, p.usedNames[name] = p.usedNames[name], true
+	isDuplicate = p.usedNames[name]
+	p.usedNames[name] = true
 	p.hasBranches = p.hasBranches || len(c.path) > 0
 	if cp != nil && !isDuplicate {
 		p.reachedCheckpointCount++

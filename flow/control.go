@@ -42,7 +42,8 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id, reason string, prepar
 			return err
 		}
 		r.clearSignalStartFlags()
-		if r.markCancelled(e.now(), reason); !r.finishIfCancelledBeforeStart(ch) {
+		r.markCancelled(e.now(), reason)
+		if !r.finishIfCancelledBeforeStart(ch) {
 			r.forceWake(ch)
 		}
 		return nil
@@ -98,7 +99,8 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 	}
 	var terminated *run
 	err = e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
-		if terminated = r; runformat.IsFinished(r.Status) {
+		terminated = r
+		if runformat.IsFinished(r.Status) {
 			return r.finishedError()
 		}
 		r.finish(ch, runformat.Failed, encodeFailure("", cmp.Or(reason, "terminated")))

@@ -169,7 +169,8 @@ func newDescription(r *run, stored *mongostore.Inspection) *Description {
 
 // describeCheckpoints adds the checkpoints of a generation, with their actions and keys.
 func (d *Description) describeCheckpoints(e *Engine, all []*checkpoint, status string, state *runformat.GenerationState, lacksKeys bool) {
-	d.generation, d.keysByCall = generationID{Generation: state.Generation, Run: d.Summary.ID}, map[string]string{}
+	d.generation = generationID{Generation: state.Generation, Run: d.Summary.ID}
+	d.keysByCall = map[string]string{}
 	for _, cp := range all {
 		d.Checkpoints = append(d.Checkpoints, Checkpoint{
 			Name: cp.Name, Kind: cp.Kind, Error: cp.Message, Attempts: cp.Attempts, At: cp.At, Duration: cp.Duration,

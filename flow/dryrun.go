@@ -93,10 +93,14 @@ const maxSkippedCalls = 10_000
 func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	a := dr.activation
 	d := a.newActivation(a.ctx)
-	d.initial, d.history, d.labels = a.initial, a.history.Clone(), maps.Clone(a.initial.Labels)
+	d.initial = a.initial
+	d.history = a.history.Clone()
+	d.labels = maps.Clone(a.initial.Labels)
 	d.position.restore(a.calls.byName)
-	d.values, d.dryRuns.isStrictCheck = a.values, opts.precedesReplay
-	d.dryRuns.current, d.clean.beganClean = &dryRun{dryRunOptions: opts}, opts.beginsClean
+	d.values = a.values
+	d.dryRuns.isStrictCheck = opts.precedesReplay
+	d.dryRuns.current = &dryRun{dryRunOptions: opts}
+	d.clean.beganClean = opts.beginsClean
 	ended := make(chan outcome, 1)
 	go func() {
 		var o outcome
@@ -108,7 +112,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	if opts.skipsLeft > 0 {
 		limit = time.After(defaultTimeSlice)
 	} else if a.opts.Strict {
-		limit, cause = time.After(a.timeSlice), replayHangsMessage
+		limit = time.After(a.timeSlice)
+		cause = replayHangsMessage
 	}
 	var o outcome
 	select {
@@ -122,7 +127,8 @@ func (dr *dryRunner) runDry(opts dryRunOptions) dryRun {
 	defer d.stateMu.Unlock()
 	result := *d.dryRuns.current
 	*d.dryRuns.current = dryRun{} // after a timeout or an abort the workflow may still be running, and must not change the maps in result
-	result.activationFailure, result.unreachedCount = d.failure, d.position.unreachedCountLocked()
+	result.activationFailure = d.failure
+	result.unreachedCount = d.position.unreachedCountLocked()
 	result.childWaitCount = len(d.children.waitCounts)
 	result.endedInFailure = d.failure != nil || o.returned && o.status == runformat.Failed
 	for _, s := range result.stepsByName {
@@ -145,14 +151,16 @@ func (a *activation) failOnPanic(check func()) {
 // skipCall invents a checkpoint for a call that has none in a dry run. It stops the branch instead if the dry run has no skips left or has
 // failed, or if no stored call is left to reach and shouldCancel is nil.
 func (dr *dryRunner) skipCall(c *Context, name string) (cp *checkpoint) {
-	a, d := dr.activation, dr.current
+	a := dr.activation
+	d := dr.current
 	a.locked(func() {
 		if d.skipsLeft == 0 || a.failure != nil || d.shouldCancel == nil && a.position.unreachedCountLocked() == 0 {
 			d.stoppedAt = withKey(d.stoppedAt, name, c.path)
 			return
 		}
 		d.skipsLeft--
-		cp, d.skipped = &checkpoint{Name: name, Kind: kindSkipped}, withKey(d.skipped, name, c.path)
+		cp = &checkpoint{Name: name, Kind: kindSkipped}
+		d.skipped = withKey(d.skipped, name, c.path)
 		d.followsGuessByCall = withKey(d.followsGuessByCall, name, len(d.guessed) > 0)
 		if c.sawCancel {
 			d.skippedAfterCancel = withKey(d.skippedAfterCancel, name, c.path)
@@ -172,7 +180,8 @@ func (*dryRunner) hasSkipped(cp *checkpoint) bool { return cp.Kind == kindSkippe
 func (dr *dryRunner) guessResult(c *Context, name string, result any) {
 	d := dr.current
 	dr.activation.locked(func() {
-		d.guessed, d.lastGuessed = withKey(d.guessed, name, c.path), name
+		d.guessed = withKey(d.guessed, name, c.path)
+		d.lastGuessed = name
 		if b, isBool := result.(*bool); isBool {
 			*b = d.guessesTrue
 		}
@@ -182,7 +191,8 @@ func (dr *dryRunner) guessResult(c *Context, name string, result any) {
 // guessSource returns the index for a skipped Select: the first source, or the last one if the dry run guesses true.
 func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 	var choosesLast bool
-	if dr.guessResult(c, w.name, &choosesLast); choosesLast {
+	dr.guessResult(c, w.name, &choosesLast)
+	if choosesLast {
 		return len(w.sources) - 1
 	}
 	return 0
@@ -192,7 +202,8 @@ func (dr *dryRunner) guessSource(c *Context, w waitCall) int {
 // case for a call with a checkpoint, for an interrupted step, and for a retrying step with IgnoreCancel. It is not the case for any other
 // retrying step, because a cancellation may end its retries.
 func (dr *dryRunner) noteReachedLocked(c *Context, name string, cp *checkpoint) {
-	a, d := dr.activation, dr.current
+	a := dr.activation
+	d := dr.current
 	if d != nil && (cp != nil || a.position.unreachedBegunSteps[name] && (c.ignoresCancel || a.initial.Calls[name].Interrupted)) {
 		d.reached = withKey(d.reached, name, c.path)
 		d.ignoresCancelByCall = withKey(d.ignoresCancelByCall, name, c.ignoresCancel)
@@ -208,7 +219,9 @@ func (dr *dryRunner) noteStep(s *step) {
 
 // noteSelectSources records the sources for which a Select would wait, so that CheckReplay can compare them with the stored ones.
 func (dr *dryRunner) noteSelectSources(w waitCall) {
-	if a, d := dr.activation, dr.current; d != nil && a.history.Get(w.name) == nil {
+	a := dr.activation
+	d := dr.current
+	if d != nil && a.history.Get(w.name) == nil {
 		for _, s := range w.sources {
 			if name := w.sourceCallName(s); a.history.Get(name) == nil {
 				a.locked(func() { d.awaitedSources = withKey(d.awaitedSources, name, true) })
@@ -223,7 +236,8 @@ func (dr *dryRunner) noteSelectSources(w waitCall) {
 // A dry run therefore records the child's ID for blockIfChildHidesCheckpoints. A real activation that began before the cancellation has not
 // made that check. If a checkpoint is still unreached, the activation restarts, so that the next one makes the check.
 func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *checkpoint) *checkpoint {
-	a, d := dr.activation, dr.current
+	a := dr.activation
+	d := dr.current
 	if d == nil {
 		if r := c.recentRun(time.Time{}); r.Cancel && !a.initial.Cancel && dr.cancelPlan == nil && a.position.unreachedCount() > 0 {
 			c.restartActivation()
@@ -232,7 +246,8 @@ func (dr *dryRunner) resolveWaitForCancelledChild(c *Context, ch childRef, cp *c
 	}
 	var skips bool
 	a.locked(func() {
-		d.cancelledChild, skips = cmp.Or(d.cancelledChild, ch.idAndQueue.Child), d.skipsCancelledChildren
+		d.cancelledChild = cmp.Or(d.cancelledChild, ch.idAndQueue.Child)
+		skips = d.skipsCancelledChildren
 	})
 	if skips {
 		return c.handleMissingCheckpoint(ch.resultCallName)
@@ -274,7 +289,11 @@ const maxExtraStepAttempts = 20
 //   - If the dry run missed that call and failed, up to 1,000 steps may execute.
 //   - If the dry run missed that call and did not fail, up to 20 steps may execute, or none if it needed more than 20 guesses.
 //   - If the dry run failed in any other case, up to 5 steps may execute.
-const maxCallsAfterFailedDryRun, maxStepsAfterMissedStop, maxStepsAfterFailureAndMissedStop = 5, 20, 1000
+const (
+	maxCallsAfterFailedDryRun         = 5
+	maxStepsAfterMissedStop           = 20
+	maxStepsAfterFailureAndMissedStop = 1000
+)
 
 // planIfCancelled makes the dry runs of a cancelled run, and sets the cancelPlan for precedesCheckpoint. Call it before the real replay.
 func (dr *dryRunner) planIfCancelled() {
@@ -372,15 +391,18 @@ func (dr *dryRunner) missesMustFinishStep(d dryRun) bool {
 func (dr *dryRunner) chooseExtraCalls(d dryRun, newer int) (l extraCallAllowance) {
 	for name := range dr.activation.position.callsWhereRunStopped {
 		if path, isReached := d.skipped[name]; !isReached {
-			l.missedEarlierStop, newer = true, min(newer, dr.activation.position.checkpointsSinceReached(name))
+			l.missedEarlierStop = true
+			newer = min(newer, dr.activation.position.checkpointsSinceReached(name))
 		} else if d.followsGuessByCall[name] {
 			l.earlierStopsToReach = withKey(l.earlierStopsToReach, name, path)
 		}
 	}
 	switch {
 	case d.endedInFailure && l.missedEarlierStop:
-		l.allowsStepsAndMaps, l.allowsChildrenAndWaits = newer < maxStepsAfterFailureAndMissedStop, newer < maxCallsAfterFailedDryRun
-		l.lastGuessed, l.retriesForever = d.lastGuessed, true
+		l.allowsStepsAndMaps = newer < maxStepsAfterFailureAndMissedStop
+		l.allowsChildrenAndWaits = newer < maxCallsAfterFailedDryRun
+		l.lastGuessed = d.lastGuessed
+		l.retriesForever = true
 	case d.endedInFailure:
 		l.allowsStepsAndMaps = newer < maxCallsAfterFailedDryRun
 	case l.missedEarlierStop:
@@ -405,7 +427,8 @@ func (dr *dryRunner) reachedCallsExceptMovedSteps(d dryRun) branchPathsByCall {
 	if !passesWait {
 		return d.reached
 	}
-	opts, ahead := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}, maps.Clone(d.reached)
+	opts := dryRunOptions{skipsLeft: maxSkippedCalls, guessesTrue: d.guessesTrue}
+	ahead := maps.Clone(d.reached)
 	opts.shouldCancel = func(_ *Context, name string) bool { return a.position.callsWhereRunStopped[name] }
 	early := dr.runDry(opts)
 	opts.shouldCancel = func(c *Context, _ string) bool { return !c.hasYetToReachAnyLocked(ahead) }
@@ -441,7 +464,8 @@ func (dr *dryRunner) precedesCheckpoint(c *Context, name string) (precedes bool)
 	var isKnown bool
 	a.locked(func() {
 		if l := dr.cancelPlan; l != nil && !l.isOutdated(a.history) {
-			isKnown, precedes = true, c.hasYetToReachAnyLocked(l.callsToReach) || dr.noteIfExtraCallLocked(c, name)
+			isKnown = true
+			precedes = c.hasYetToReachAnyLocked(l.callsToReach) || dr.noteIfExtraCallLocked(c, name)
 		}
 	})
 	if !isKnown {
@@ -539,7 +563,8 @@ func (dr *dryRunner) applyLocked(r *run) {
 // A payment is blocked if it would be an extra call itself. The run's first payment is also blocked if an earlier extra call has led to it.
 // A later payment is not blocked for that reason, because it may be a refund.
 func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
-	a, l := dr.activation, dr.cancelPlan
+	a := dr.activation
+	l := dr.cancelPlan
 	if l == nil || !l.forbidsPayments || s.role != runformat.PaymentRole || c.sawCancel || a.position.unreachedCount() == 0 {
 		return
 	}
@@ -549,7 +574,8 @@ func (dr *dryRunner) blockGuessedPayment(c *Context, s *step) {
 	if l.isOutdated(a.history) {
 		c.restartActivation()
 	}
-	isGuessed, isFirst := false, len(a.begunSteps(runformat.PaymentRole, "")) == 0
+	isGuessed := false
+	isFirst := len(a.begunSteps(runformat.PaymentRole, "")) == 0
 	a.locked(func() {
 		followsExtraCall := dr.hasMetExtraCall || a.initial.ExtraCallIn == a.initial.Generation
 		isGuessed = !c.hasYetToReachAnyLocked(l.callsToReach) && (dr.noteIfExtraCallLocked(c, s.checkpointName) || isFirst && followsExtraCall)

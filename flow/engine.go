@@ -147,18 +147,22 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	if opts.KeepPeriods < 0 || opts.KeepPeriods > maxKeptPeriods {
 		return nil, invalid("Options.KeepPeriods", fmt.Sprintf("must be from 0 to %d, got %d", maxKeptPeriods, opts.KeepPeriods))
 	}
-	opts.Workers, opts.Retention = cmp.Or(opts.Workers, defaultWorkers), cmp.Or(opts.Retention, defaultRetention)
+	opts.Workers = cmp.Or(opts.Workers, defaultWorkers)
+	opts.Retention = cmp.Or(opts.Retention, defaultRetention)
 	q, err := openQueue(root, opts.Queue)
 	if err != nil {
 		return nil, err
 	}
 	e := &Engine{queue: q, opts: opts, userStore: root, cfg: root.Config(), log: texts.RateLimited(root.Config().Logger)}
-	e.histories.MaxBytes, e.pipelineDelay, e.timeSlice = defaultHistoryCacheBytes, defaultPipelineDelay, defaultTimeSlice
+	e.histories.MaxBytes = defaultHistoryCacheBytes
+	e.pipelineDelay = defaultPipelineDelay
+	e.timeSlice = defaultTimeSlice
 	e.maxWatchInterval = maxSnapshotAge / 2
 	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphanCleaner, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
 	if root.HasCustomClock() {
-		e.pipelineDelay, e.streams.WriteDelay = customClockPipelineDelay, customClockPipelineDelay
+		e.pipelineDelay = customClockPipelineDelay
+		e.streams.WriteDelay = customClockPipelineDelay
 	}
 	e.transactions, err = outbox.New(q.checkpoints.Coll.Database().Client(), outbox.Config{Database: e.cfg.Database, Logger: e.cfg.Logger})
 	if err != nil {
@@ -361,7 +365,8 @@ func (e *Engine) buildDeferredIndexes(ctx context.Context) {
 		return
 	}
 	err := e.ignoreUnauthorized(mongox.Retry(ctx, e.queries.CreateIndexes))
-	if e.hasDeferredIndexes.Store(err != nil); err != nil && ctx.Err() == nil {
+	e.hasDeferredIndexes.Store(err != nil)
+	if err != nil && ctx.Err() == nil {
 		e.log.Warn("flow: failed to build the indexes for listing runs; will retry", "queue", e.name, "error", err)
 	}
 }
@@ -429,7 +434,8 @@ func openQueue(root admin.FlowSupport, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: admin.FlowSupportOf(runs), checkpoints: runlog.NewStore(runs, admin.FlowSupportOf(runs))}
-	q.clock, q.queries = admin.FlowSupportOf(runs).Config().Clock, runquery.Open(runs)
+	q.clock = admin.FlowSupportOf(runs).Config().Clock
+	q.queries = runquery.Open(runs)
 	q.orphanCleaner = runlog.InstallOrphanCleaner(q.checkpoints, q.queries.ScheduleIDs)
 	q.openLimits = sync.OnceValues(func() (*limits.Set, error) { return limits.Open(runs) })
 	return q, nil

@@ -125,7 +125,8 @@ func (e *Engine) planErase(ctx context.Context, id string) (levels [][]*erasedRu
 		for _, parent := range level {
 			for _, child := range parent.children {
 				if !isSeen[child.ref()] {
-					isSeen[child.ref()], next = true, append(next, child)
+					isSeen[child.ref()] = true
+					next = append(next, child)
 				}
 			}
 		}
@@ -250,7 +251,9 @@ func (e *Engine) detachCheckpoints(ctx context.Context, erased *erasedRun) error
 	if r.Stream.Exists() {
 		r.Orphans = append(r.Orphans, r.Stream.Origin)
 	}
-	r.GenerationState, r.EndedPeriods, r.Stream = e.newGeneration(r.Input), nil, runformat.Stream{}
+	r.GenerationState = e.newGeneration(r.Input)
+	r.EndedPeriods = nil
+	r.Stream = runformat.Stream{}
 	// Count a restart. Otherwise a Rewind of the parent would conclude from the empty history that r has had no effect, and repeat r.
 	r.Restarts++
 	r.packIfNearlyFull()

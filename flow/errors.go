@@ -143,14 +143,18 @@ const maxCodeBytes = 256
 // findCode returns the first Code in err. It rejects a code over maxCodeBytes, because the stored text is truncated, and could lose the end
 // of a long code.
 func findCode(err error) (code Code, _ error) {
-	if errors.As(err, &code); len(code) > maxCodeBytes {
+	errors.As(err, &code)
+	if len(code) > maxCodeBytes {
 		return "", invalid("Code", fmt.Sprintf("must have at most %d bytes, got %d", maxCodeBytes, len(code)))
 	}
 	return code, nil
 }
 
 // The code is stored as a prefix of the text, because earlier releases pass only the text from a child to its parent.
-const beforeCode, afterCode = "[flow code ", "] "
+const (
+	beforeCode = "[flow code "
+	afterCode  = "] "
+)
 
 // encodeFailure returns the stored text of a failure. If a text without a code itself begins like the prefix, it gets a prefix with the
 // empty code. Otherwise decodeFailure would mistake the beginning of that text for a code.

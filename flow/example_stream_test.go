@@ -67,7 +67,8 @@ func ExampleEngine_Stream() {
 	var position int64          // pass it to Stream again after a disconnect
 	for item, err := range e.Stream(ctx, "chat-1", position) {
 		exampleCheck(err)
-		if position = item.Position; item.Discard {
+		position = item.Position
+		if item.Discard {
 			delete(texts, item.Attempt)
 		} else {
 			var token string

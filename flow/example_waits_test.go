@@ -81,7 +81,8 @@ func ExampleEngine_Signal() {
 			if err != nil {
 				return nil, err
 			}
-			due, payments = due-cents, append(payments, cents)
+			due -= cents
+			payments = append(payments, cents)
 		}
 		return payments, nil
 	})

@@ -102,7 +102,8 @@ func (cronSupport) TakeSignals(c *Context, take func(unread []signal, readAt tim
 	if r.Cancel {
 		return ErrCancelled
 	}
-	unread, now := slices.Clone(r.Signals), a.now()
+	unread := slices.Clone(r.Signals)
+	now := a.now()
 	for i := range unread { // cap each time at now, or a sender whose clock is a year ahead would stop the schedule for a year
 		unread[i].At = wait.EarlierDeadline(unread[i].At, now)
 	}
@@ -182,7 +183,8 @@ func (e savedRuns) CheckSaved(ctx context.Context, text []byte) error {
 	if err := json.Unmarshal(text, &saved); err != nil {
 		return err
 	}
-	a, r := e.newActivation(ctx), &saved.Snapshot
+	a := e.newActivation(ctx)
+	r := &saved.Snapshot
 	if r.ID == "" || r.DefinitionID == "" || r.Generation.IsZero() || r.Status != runformat.Running && !r.isSuspended() ||
 		r.Input.Size() == 0 && r.Input.Binary == nil || hasInvalidJSON(r.Input) || saved.Checkpoints == nil {
 		return errors.New("it lacks its checkpoints, or a valid id, definition_id, generation, input or unfinished status")

@@ -55,7 +55,10 @@ type Ticket struct {
 	Cost int
 }
 
-const maxPriority, maxCost = 100, 1_000_000_000
+const (
+	maxPriority = 100
+	maxCost     = 1_000_000_000
+)
 
 // validateAndCopyLimits validates Options.Limits, and returns a copy.
 func validateAndCopyLimits(byName map[string]Limit) (declared map[string]limits.Quotas, _ error) {
@@ -166,7 +169,8 @@ func (e *Engine) LimitStats(ctx context.Context) ([]LimitStats, error) {
 			continue
 		}
 		stats := LimitStats{Name: r.Name, Holders: r.Holders, Starts: r.Starts, Waiting: r.Waiting, WaitingSince: r.WaitingSince}
-		if stats.Limit.Total = Quota(r.Quota); r.Declared != nil {
+		stats.Limit.Total = Quota(r.Quota)
+		if r.Declared != nil {
 			stats.Limit.PerKey = Quota(r.Declared.PerKey)
 		} else { // the quotas were lost when the damaged limit was repaired, so the limit admits nothing until an engine stores them again
 			stats.Limit.Total = Quota{Concurrency: -1}
@@ -270,7 +274,8 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 		return nil
 	}
 	err := admin.FlowSupportOf(e.runs).CommitUnlessLeased(ctx, &r)
-	if e.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
+	e.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+	if errors.Is(err, mongostore.ErrConflict) {
 		return nil
 	}
 	return err

@@ -140,7 +140,8 @@ const finishedRunsCountInterval = time.Minute
 // the first update, it skips the updates for as long as no run finishes, so that it adds no queries to an idle engine.
 func (e *Engine) updateMonitorDataUntilDone(ctx context.Context) {
 	for hadFinishedRuns := true; ; {
-		if e.buildDeferredIndexes(ctx); !wait.For(ctx, finishedRunsCountInterval) {
+		e.buildDeferredIndexes(ctx)
+		if !wait.For(ctx, finishedRunsCountInterval) {
 			return
 		}
 		hasFinishedRuns := e.hasUntalliedRuns.Swap(false)

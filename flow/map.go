@@ -31,7 +31,8 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 	if fn == nil {
 		c.blockIfInvalid("Map", invalid("fn", "must not be nil"))
 	}
-	p, results := c.newMapCall(runformat.MapKind.Call(name), len(items), limit), make([]Out, len(items))
+	p := c.newMapCall(runformat.MapKind.Call(name), len(items), limit)
+	results := make([]Out, len(items))
 	p.itemFunc = func(branch *Context, i int) error {
 		out, err := fn(branch, i, items[i])
 		if err == nil {
@@ -100,7 +101,8 @@ func (p *mapCall) run() error {
 		p.Stopped = false // the item whose error had stopped the Map has now succeeded, after Resume or a deploy
 		p.raiseBegunCount(p.begunInCheckpoints)
 		isFirstHere := p.isBegunCountExact || slices.ContainsFunc(p.items, func(i *mapItem) bool { return i.hasMadeNewCall })
-		if p.mustStopNewItems = isFirstHere && p.isCancelled(); p.mustStopNewItems {
+		p.mustStopNewItems = isFirstHere && p.isCancelled()
+		if p.mustStopNewItems {
 			p.maxItemsToBegin = len(p.items)
 		}
 		p.runItems()
@@ -124,7 +126,8 @@ func (p *mapCall) runItems() {
 			// a deploy has added calls, or a crash has lost checkpoints. The crashed process may have begun another p.limit items. Count those as
 			// begun, so that none is left half done.
 			p.raiseBegunCount(p.begunInCheckpoints + p.limit)
-			p.begunInCheckpoints, p.mustStoreBegunCount = 0, true
+			p.begunInCheckpoints = 0
+			p.mustStoreBegunCount = true
 			p.recordState()
 		case p.mustStopNewItems && p.replayingItems == 0:
 			p.stopBeginningItems()
@@ -158,7 +161,9 @@ func (p *mapCall) beginItem() {
 	if item.isReplaying {
 		p.replayingItems++
 	}
-	p.items, p.unusedConcurrency, p.runningItems = append(p.items, item), p.unusedConcurrency-1, p.runningItems+1
+	p.items = append(p.items, item)
+	p.unusedConcurrency--
+	p.runningItems++
 	p.Begun = max(p.Begun, index+1)
 	p.begunInThisActivation.Add(1)
 	p.recordState()
@@ -198,19 +203,22 @@ func (p *mapCall) awaitRunningItems() {
 }
 
 func (p *mapCall) handleItemEvent(event mapItemEvent) {
-	c, item := p.caller, event.item
+	c := p.caller
+	item := event.item
 	if event.hasEnded && !item.hasReturned { // the item's branch has stopped, for example at a wait, so it is still in progress
 		return
 	}
 	if item.isReplaying {
-		item.isReplaying, p.replayingItems = false, p.replayingItems-1
+		item.isReplaying = false
+		p.replayingItems--
 	}
 	if !event.hasEnded {
 		item.hasMadeNewCall = true
 		return
 	}
 	p.unusedConcurrency++
-	if wasCancelled := item.branch.sawCancel && !c.sawCancel; !p.Stopped && p.Begun < p.totalItems {
+	wasCancelled := item.branch.sawCancel && !c.sawCancel
+	if !p.Stopped && p.Begun < p.totalItems {
 		p.hasFailure = p.hasFailure || item.err != nil && !wasCancelled
 		p.mustStopNewItems = p.mustStopNewItems || item.err != nil || wasCancelled ||
 			(item.hasMadeNewCall || p.isBegunCountExact) && p.isCancelled()
@@ -232,14 +240,17 @@ func (p *mapCall) isCancelled() bool {
 // deploy has put the remaining items before a completed step. The Map then continues, so that the workflow can reach and undo that step.
 func (p *mapCall) stopBeginningItems() {
 	c := p.caller
-	if p.mustStopNewItems = false; p.Begun == p.totalItems {
+	p.mustStopNewItems = false
+	if p.Begun == p.totalItems {
 		return
 	}
 	if !p.hasFailure && p.isCancelled() && p.nextItemPrecedesCheckpoint() {
 		p.maxItemsToBegin = len(p.items) + p.unusedConcurrency
 		return
 	}
-	if p.Stopped, p.Cancelled = true, !p.hasFailure; !c.activation.dryRuns.isActive() {
+	p.Stopped = true
+	p.Cancelled = !p.hasFailure
+	if !c.activation.dryRuns.isActive() {
 		p.recordState()
 		c.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
 	}
@@ -247,16 +258,21 @@ func (p *mapCall) stopBeginningItems() {
 
 // nextItemPrecedesCheckpoint reports whether the replay has yet to reach a checkpoint in the next item, or in the code after the Map.
 func (p *mapCall) nextItemPrecedesCheckpoint() bool {
-	c, own := p.caller, p.caller.path
+	c := p.caller
+	own := p.caller.path
 	defer func() { c.path = own }()
 	c.path = c.pathOfBranch(p.Begun)
 	return c.activation.dryRuns.precedesCheckpoint(c, p.name)
 }
 
 func (p *mapCall) joinItems() error {
-	branches, errs, allReturned := make([]*Context, len(p.items)), make([]error, len(p.items)), true
+	branches := make([]*Context, len(p.items))
+	errs := make([]error, len(p.items))
+	allReturned := true
 	for i, item := range p.items {
-		branches[i], errs[i], allReturned = item.branch, item.err, allReturned && item.hasReturned
+		branches[i] = item.branch
+		errs[i] = item.err
+		allReturned = allReturned && item.hasReturned
 	}
 	p.caller.joinBranches(branches, allReturned)
 	err := errors.Join(errs...)
@@ -286,7 +302,8 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	firstLimit := c.replayOrStoreNumber(name, func() int { return limit })
 	a.clean.addUnresolvedAttempts(-1)
 	if stored, ok := a.initial.Maps[name]; ok {
-		p.MapState, p.mustStoreBegunCount = stored, stored.Begun >= count
+		p.MapState = stored
+		p.mustStoreBegunCount = stored.Begun >= count
 	} else if p.isBegunCountExact {
 		p.Begun = count
 	}
@@ -294,11 +311,15 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 		p.Limit = max(p.Limit, limit)
 	}
 	if !p.isBegunCountExact {
-		limit, p.begunInCheckpoints = max(limit, firstLimit, p.Limit), a.history.BegunItemsOf(name)
+		limit = max(limit, firstLimit, p.Limit)
+		p.begunInCheckpoints = a.history.BegunItemsOf(name)
 	}
 	p.limit = min(limit, count)
 	p.raiseBegunCount(p.begunInCheckpoints)
-	p.begunBeforeActivation, p.unusedConcurrency, p.maxItemsToBegin, p.events = p.Begun, p.limit, p.limit, make(chan mapItemEvent, 2*p.limit)
+	p.begunBeforeActivation = p.Begun
+	p.unusedConcurrency = p.limit
+	p.maxItemsToBegin = p.limit
+	p.events = make(chan mapItemEvent, 2*p.limit)
 	return p
 }
 
@@ -313,7 +334,8 @@ func (p *mapCall) raiseBegunCount(n int) {
 // recordState passes the Map's state to the activation's next commit. To save space, it clears the state once a replay no longer needs it.
 // It does not commit: with a commit for each item, the writes of Cancel and Signal would keep failing with version conflicts.
 func (p *mapCall) recordState() {
-	a, state := p.caller.activation, p.MapState
+	a := p.caller.activation
+	state := p.MapState
 	if state.Begun == p.totalItems && state.Limit == 0 && !p.mustStoreBegunCount {
 		state = runformat.MapState{}
 	}
@@ -338,7 +360,8 @@ func (m mapStates) applyLocked(r *run) {
 func (c *Context) origin() runformat.Origin {
 	o := runformat.Origin{Branch: string(c.path)}
 	if i := c.mapItem; i != nil {
-		o.MapName, o.BegunItems = i.owner.name, int(i.owner.begunInThisActivation.Load())
+		o.MapName = i.owner.name
+		o.BegunItems = int(i.owner.begunInThisActivation.Load())
 	}
 	return o
 }

@@ -31,14 +31,16 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 	case err == nil:
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
-		o.status, o.message = runformat.Cancelled, encodeError(err, withoutRepeatedCancel(err.Error()))
+		o.status = runformat.Cancelled
+		o.message = encodeError(err, withoutRepeatedCancel(err.Error()))
 		for _, cause := range rootCauses(err) {
 			if failure, ok := cause.(*StepError); ok {
 				o.maskedFailures = append(o.maskedFailures, failure.Step)
 			}
 		}
 	default:
-		o.status, o.message = runformat.Failed, encodeError(err, err.Error())
+		o.status = runformat.Failed
+		o.message = encodeError(err, err.Error())
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
@@ -105,7 +107,8 @@ func (a *activation) commitOutcome(o outcome) error {
 	defer a.view.mu.Unlock()
 	var inputs inputKeeper
 	for droppedCalls := false; ; {
-		r, ch := *a.view.run, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
+		r := *a.view.run
+		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		finished, err := a.applyOutcome(ctx, &r, &ch, o, bug)
 		if err == nil {
 			err = a.retryTransient(ctx, func() error { return inputs.keep(ctx, a.queue, a.view.run, &r) })
@@ -198,13 +201,16 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	next := a.newGeneration(o.value)
-	if r.keepFirstArguments(next.Generation); o.sawCancel {
+	r.keepFirstArguments(next.Generation)
+	if o.sawCancel {
 		r.clearCancellation()
 	}
 	if receipt := &r.CancelReceipt; receipt.ValidIn == r.Generation && (o.sawCancel || receipt.Ended) {
-		receipt.ValidIn, receipt.Ended = next.Generation, true
+		receipt.ValidIn = next.Generation
+		receipt.Ended = true
 	}
-	if r.Cancelled = r.CurrentCancellation(); !r.Cancelled.At.IsZero() {
+	r.Cancelled = r.CurrentCancellation()
+	if !r.Cancelled.At.IsZero() {
 		r.Cancelled.ValidIn = next.Generation
 	}
 	next.SignalsBefore, next.UnreadBefore = a.signalsThatWouldLoop(r)
@@ -230,7 +236,11 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 		code, text := decodeFailure(o.message)
 		o.message = encodeFailure(code, "timed out: "+text)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout cancelled nothing; clear it so that Resume can continue the run
-		r.Cancel, r.TimedOut, r.Parent.Cancelled, r.ChildrenCancelled, r.Cancelled = false, false, false, false, cancellation{}
+		r.Cancel = false
+		r.TimedOut = false
+		r.Parent.Cancelled = false
+		r.ChildrenCancelled = false
+		r.Cancelled = cancellation{}
 	}
 	if o.status != runformat.Failed && !r.TimedOut {
 		r.clearSignalStartFlags()
@@ -242,7 +252,8 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 		r.FirstInput = payload{}
 	}
 	r.Result = o.value
-	if r.finish(ch, o.status, o.message); o.status == runformat.Failed {
+	r.finish(ch, o.status, o.message)
+	if o.status == runformat.Failed {
 		r.FailedIn = r.Generation
 	}
 	r.setFailedCalls(o.failedCalls)
@@ -251,9 +262,11 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 
 // blockedState returns the retry state after one more activation that met a bug.
 func (a *activation) blockedState(bug *bugError) callState {
-	now, before := a.now(), a.initial.Blocked
+	now := a.now()
+	before := a.initial.Blocked
 	backoff := min(time.Second<<min(before.Attempts, 10), bug.maxBackoff())
-	since, until := cmp.Or(before.Since, now), roundUpForTimer(now.Add(backoff))
+	since := cmp.Or(before.Since, now)
+	until := roundUpForTimer(now.Add(backoff))
 	return callState{Since: since, Until: until, Attempts: before.Attempts + 1, Error: toStorableText(bug.message), Pending: true}
 }
 

@@ -64,7 +64,9 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 	if n == 0 {
 		return nil
 	}
-	branches, errs, returned := make([]*Context, n), make([]error, n), make([]bool, n)
+	branches := make([]*Context, n)
+	errs := make([]error, n)
+	returned := make([]bool, n)
 	var wg sync.WaitGroup
 	var ended atomic.Int64
 	c.activation.branches.addWorking(n - 1) // n-1, because the caller stops working while its n branches do
@@ -89,7 +91,9 @@ func (c *Context) runBranches(n int, body func(branch *Context, i int) error) er
 // newBranch returns a Context for the branch with the given index in the Parallel, ForEach or Map that c is executing.
 func (c *Context) newBranch(index int) *Context {
 	inherited := c.branchState
-	inherited.signalWaitCounts, inherited.resumableFailures, inherited.passedActions = maps.Clone(c.signalWaitCounts), nil, nil
+	inherited.signalWaitCounts = maps.Clone(c.signalWaitCounts)
+	inherited.resumableFailures = nil
+	inherited.passedActions = nil
 	branch := &Context{activation: c.activation, branchState: inherited, path: c.pathOfBranch(index), hasMadeCall: true, mapItem: c.mapItem}
 	branch.log.inherit(&c.log)
 	return branch
@@ -209,7 +213,8 @@ func (b *branchSet) trackAttemptForEviction() (end func()) {
 func (b *branchSet) addWorking(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.working += n; b.working == 0 {
+	b.working += n
+	if b.working == 0 {
 		b.windDown()
 	}
 }
@@ -261,7 +266,8 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 	var evicted <-chan struct{}
 	a.locked(func() {
 		c.countAsParked(1)
-		if evicted = getOrMakeChannel(&a.branches.evictedByReason[reason]); a.branches.working == 0 {
+		evicted = getOrMakeChannel(&a.branches.evictedByReason[reason])
+		if a.branches.working == 0 {
 			a.branches.windDown()
 		}
 	})
@@ -308,7 +314,9 @@ func (b *branchSet) areAllOnlyRetrying() bool {
 
 func (c *Context) countAsParked(n int) {
 	b := &c.activation.branches
-	b.parked, b.working, b.insideCalls = b.parked+n, b.working-n, b.insideCalls-n
+	b.parked += n
+	b.working -= n
+	b.insideCalls -= n
 	if c.retriesPastTimeSlice {
 		b.retryingPastTimeSlice -= n
 	}
@@ -398,7 +406,8 @@ func (c *Context) restartActivation() {
 // also enforces the run's deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), a.maxWatchInterval)
-	quit, done := make(chan struct{}), make(chan struct{})
+	quit := make(chan struct{})
+	done := make(chan struct{})
 	begin := time.AfterFunc(interval, func() {
 		defer close(done)
 		w := watcher{activation: a, savedAt: a.beganAt, lastProgressAt: a.beganAt}
@@ -416,7 +425,8 @@ func (a *activation) startWatcher() (stop func()) {
 		}
 	})
 	return func() {
-		if close(quit); !begin.Stop() {
+		close(quit)
+		if !begin.Stop() {
 			<-done
 		}
 	}
@@ -440,12 +450,17 @@ const (
 func (w *watcher) tick() (err error) {
 	var counts branchActivity
 	var awaitingSlots int
-	w.locked(func() { counts, awaitingSlots = w.branches.branchActivity, w.tickets.branchesAwaitingSlots })
+	w.locked(func() {
+		counts = w.branches.branchActivity
+		awaitingSlots = w.tickets.branchesAwaitingSlots
+	})
 	if counts.callEntriesAndExits != w.seenCallCount {
-		w.lastProgressAt, w.seenCallCount = time.Now(), counts.callEntriesAndExits
+		w.lastProgressAt = time.Now()
+		w.seenCallCount = counts.callEntriesAndExits
 	}
 	// Evict the parked branches if the others make no progress, because those may be waiting for a mutex that a parked one holds.
-	stillFor, stuckAfter := time.Since(w.lastProgressAt), cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
+	stillFor := time.Since(w.lastProgressAt)
+	stuckAfter := cmp.Or(w.opts.StuckAfter, runner.DefaultStuckAfter)
 	isOutsideCalls := counts.insideCalls == 0 && stillFor > suspectedDeadlockAfter
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())

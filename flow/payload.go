@@ -156,7 +156,8 @@ func unpackPayload(p payload) payload {
 func (r *run) packPayloads() (changed bool) {
 	for _, p := range []*payload{&r.Input, &r.FirstInput, &r.Result, &r.Undoing.Result} {
 		if isSmallerWhenPacked(*p) {
-			*p, changed = payload{Binary: []byte(p.JSON), IsJSON: true}, true
+			*p = payload{Binary: []byte(p.JSON), IsJSON: true}
+			changed = true
 		}
 	}
 	return changed
@@ -169,7 +170,8 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 	if errors.Is(err, mongostore.ErrTooLarge) && r.packPayloads() {
 		_, err = a.runs.Commit(ctx, r, ch)
 	}
-	unread, requests := len(r.Signals), len(r.Requests)
+	unread := len(r.Signals)
+	requests := len(r.Requests)
 	if errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && unread > 0 {
 		r.Signals = nil
 		_, err = a.runs.Commit(ctx, r, ch)
@@ -178,8 +180,10 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 		r.Requests = r.UnansweredRequests()
 		_, err = a.runs.Commit(ctx, r, ch)
 	}
-	if unread, replies := unread-len(r.Signals), requests-len(r.Requests); err == nil && unread+replies > 0 {
-		a.log.Warn("flow: dropped the unread signals or the replies of a full run", "run", r.ID, "signals", unread, "replies", replies)
+	droppedSignals := unread - len(r.Signals)
+	droppedReplies := requests - len(r.Requests)
+	if err == nil && droppedSignals+droppedReplies > 0 {
+		a.log.Warn("flow: dropped the unread signals or the replies of a full run", "run", r.ID, "signals", droppedSignals, "replies", droppedReplies)
 	}
 	return err
 }

@@ -76,7 +76,9 @@ func (a *activation) logOutcome(r *run, o outcome) {
 	var unreached int
 	a.locked(func() {
 		actions = a.unreachedActionsLocked()
-		if payments, unreached = a.unreachedStepsLocked(runformat.PaymentRole), a.position.unreachedCountLocked(); a.history.HasActions() {
+		payments = a.unreachedStepsLocked(runformat.PaymentRole)
+		unreached = a.position.unreachedCountLocked()
+		if a.history.HasActions() {
 			unreached = len(a.unreachedStepsLocked(runformat.PlainRole, ""))
 		}
 	})

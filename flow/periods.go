@@ -57,7 +57,8 @@ func (e *Engine) DescribePeriod(ctx context.Context, id string, number int) (*De
 			state.Resumes = withKey(state.Resumes, call.Name, call.Resumes)
 		}
 	}
-	d.Period, d.MissingCheckpoints = number, max(period.Checkpoints-len(checkpoints), 0)
+	d.Period = number
+	d.MissingCheckpoints = max(period.Checkpoints-len(checkpoints), 0)
 	d.input = &describedInput{e, input}
 	d.describeCheckpoints(e, checkpoints, period.Status, &state, period.LacksKeys)
 	return d, nil
@@ -95,7 +96,8 @@ func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now
 	all := append(slices.Clip(r.EndedPeriods), period)
 	dropped := len(all) - min(max(r.KeepPeriods, 0), len(all))
 	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations()[:dropped])
-	r.EndedPeriods, r.Orphans = all[dropped:], r.Orphans[max(len(r.Orphans)-maxOrphans, 0):]
+	r.EndedPeriods = all[dropped:]
+	r.Orphans = r.Orphans[max(len(r.Orphans)-maxOrphans, 0):]
 }
 
 // inputKeeper stores the input of a period just before the commit that ends the period, so that a crash cannot lose the input. Use one

@@ -93,7 +93,8 @@ func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 	case p.isClosed:
 		return errors.New("flow: a step returned after its activation had ended")
 	}
-	p.queued, p.queuedBytes = append(p.queued, cp), p.queuedBytes+cp.Data.Size()
+	p.queued = append(p.queued, cp)
+	p.queuedBytes += cp.Data.Size()
 	if p.flushTimer == nil {
 		p.flushTimer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
 	}
@@ -113,7 +114,9 @@ func (c *Context) flushPipeline() {
 func (p *checkpointPipeline) flush() error {
 	a := p.activation
 	p.mu.Lock()
-	isEmpty, wantedCount, err := len(p.queued) == 0, p.storedCount+len(p.queued), p.err
+	isEmpty := len(p.queued) == 0
+	wantedCount := p.storedCount + len(p.queued)
+	err := p.err
 	p.mu.Unlock()
 	if isEmpty {
 		return err
@@ -129,7 +132,8 @@ func (p *checkpointPipeline) flush() error {
 	if err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series); errors.Is(err, runlog.ErrResultReplaced) {
 		err = mongostore.RetryAfter(0, err) // another process stored its result first, so replay the run at once with that result
 	}
-	if p.endInsert(series, err); err != nil {
+	p.endInsert(series, err)
+	if err != nil {
 		a.Fail(err)
 	}
 	return err
@@ -151,13 +155,15 @@ func (p *checkpointPipeline) endInsert(series []*checkpoint, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil {
-		p.queued, p.err = nil, err
+		p.queued = nil
+		p.err = err
 		return
 	}
 	for _, cp := range series {
 		p.queuedBytes -= cp.Data.Size()
 	}
-	p.queued, p.storedCount = slices.Delete(p.queued, 0, len(series)), p.storedCount+len(series)
+	p.queued = slices.Delete(p.queued, 0, len(series))
+	p.storedCount += len(series)
 }
 
 // close flushes the queue for the last time. It rejects later checkpoints, which only a goroutine leaked by the workflow can add.

@@ -94,7 +94,9 @@ func (p *repair) load(ctx context.Context) error {
 		return refuse("an engine may still be executing run %q; wait until its lease has ended, and interrupt the run if a step hangs", r.ID)
 	}
 	stored, err := p.checkpoints.Read(ctx, r.generationID())
-	p.run, p.stored, p.history = r, stored, runlog.NewHistory(r.generationID(), stored)
+	p.run = r
+	p.stored = stored
+	p.history = runlog.NewHistory(r.generationID(), stored)
 	return err
 }
 
@@ -103,7 +105,8 @@ var errRunChanged = errors.New("the run has changed since the repair was planned
 // commit stores r, a changed copy of p.run, if the run is unchanged, paused and not leased.
 func (p *repair) commit(ctx context.Context, r *run, ch mongostore.Changes) error {
 	err := p.leases.CommitWhilePaused(ctx, r, &ch)
-	if p.nudgeLimitsIfChanged(&r.Header, p.run.Tickets, r.Tickets, err); errors.Is(err, mongostore.ErrConflict) {
+	p.nudgeLimitsIfChanged(&r.Header, p.run.Tickets, r.Tickets, err)
+	if errors.Is(err, mongostore.ErrConflict) {
 		return errRunChanged
 	}
 	return err
@@ -144,10 +147,12 @@ func (e *Engine) ResolveStep(ctx context.Context, id, call string, result any, f
 }
 
 func (p *repair) planResolve() error {
-	r, name := p.run, p.run.currentCall(p.args.Call)
+	r := p.run
+	name := p.run.currentCall(p.args.Call)
 	state, isPending := p.pendingStep(name)
 	cp := &checkpoint{Name: name, Attempts: max(state.Attempts, 1), Role: state.Role, Origin: state.Origin, Resolved: true}
-	cp.At, cp.Seq = p.now(), p.history.LastSeq+1
+	cp.At = p.now()
+	cp.Seq = p.history.LastSeq + 1
 	cp.Duration = max(cp.At.Sub(cmp.Or(state.Since, cp.At)), 0)
 	if err := p.setOutcome(cp); err != nil {
 		return err
@@ -189,9 +194,12 @@ func (p *repair) pendingStep(name string) (state callState, ok bool) {
 }
 
 func (p *repair) setOutcome(cp *checkpoint) (err error) {
-	switch result, failure := p.args.Result, p.args.Failure; {
+	result := p.args.Result
+	failure := p.args.Failure
+	switch {
 	case failure == nil && result == nil:
-		cp.Kind, cp.Data = runlog.KindResult, payload{JSON: "null"}
+		cp.Kind = runlog.KindResult
+		cp.Data = payload{JSON: "null"}
 	case failure == nil:
 		cp.Kind = runlog.KindResult
 		cp.Data, err = p.encodeUntyped(p.run.ID, "result", result, maxStepResultBytes)
@@ -202,7 +210,8 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 	default:
 		var code Code
 		code, err = findCode(failure)
-		cp.Kind, cp.Message = runlog.KindError, encodeFailure(code, failure.Error())
+		cp.Kind = runlog.KindError
+		cp.Message = encodeFailure(code, failure.Error())
 	}
 	return err
 }
@@ -210,7 +219,8 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 // wakeAndInsert wakes the run before it inserts cp. In the other order, a crash would leave the run waiting for a retry or a slot.
 func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 	if !p.preview.IsRepeat {
-		r, ch := *p.run, mongostore.Changes{}
+		r := *p.run
+		ch := mongostore.Changes{}
 		if r.Failing.Call == cp.Name { // otherwise the command and the monitor would still report that the step will be retried
 			r.Failing = runformat.Failing{}
 		}
@@ -229,7 +239,8 @@ func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 func (p *repair) checkSameOutcome(stored, cp *checkpoint) error {
 	isSame := reflect.DeepEqual(stored.Data, cp.Data)
 	if !isSame && cp.Data.Binary != nil { // a Codec that encrypts returns other bytes each time
-		a, b := reflect.New(reflect.TypeOf(p.args.Result)).Interface(), reflect.New(reflect.TypeOf(p.args.Result)).Interface()
+		a := reflect.New(reflect.TypeOf(p.args.Result)).Interface()
+		b := reflect.New(reflect.TypeOf(p.args.Result)).Interface()
 		isSame = p.decode(stored.Data, a) == nil && p.decode(cp.Data, b) == nil && reflect.DeepEqual(a, b)
 	}
 	if !isSame || !stored.Resolved || stored.Kind != cp.Kind || stored.Message != cp.Message {

@@ -42,13 +42,15 @@ func (w *Workflow[In, Out]) SignalWithStart(
 
 // startOrReplace stores fresh as a new run, unless an unfinished run has its ID. In either case, it adds the signal s if s is not nil.
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
-	e, r := w.engine, new(run)
+	e := w.engine
+	r := new(run)
 	var dropped []signal
 	var replaced mongostore.Header
 	var inputs inputKeeper
 	opts := mongostore.UpdateOptions{EventID: key, Create: true}
 	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
-		replaced, dropped = mongostore.Header{}, nil
+		replaced = mongostore.Header{}
+		dropped = nil
 		before := *r
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
@@ -106,14 +108,22 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 	if err != nil {
 		return err
 	}
-	r.DefinitionID, r.State = fresh.DefinitionID, fresh.State
-	r.Stream, r.UnreachedPayments, r.Requests = stream, old.UnreachedPayments, old.requestsAfterRerun(e.now())
-	r.LastSignal, r.Wakeups, r.Tickets = old.LastSignal, old.Wakeups, old.Tickets
+	r.DefinitionID = fresh.DefinitionID
+	r.State = fresh.State
+	r.Stream = stream
+	r.UnreachedPayments = old.UnreachedPayments
+	r.Requests = old.requestsAfterRerun(e.now())
+	r.LastSignal = old.LastSignal
+	r.Wakeups = old.Wakeups
+	r.Tickets = old.Tickets
 	if old.Version > 0 {
 		if err := e.endPeriodByRerun(ctx, &old, fresh); err != nil {
 			return err
 		}
-		r.Restarts, r.KeepPeriods, r.EndedPeriods, r.Orphans = old.Restarts+1, old.KeepPeriods, old.EndedPeriods, old.Orphans
+		r.Restarts = old.Restarts + 1
+		r.KeepPeriods = old.KeepPeriods
+		r.EndedPeriods = old.EndedPeriods
+		r.Orphans = old.Orphans
 	}
 	if slices.ContainsFunc(old.Signals, isDecodableStartSignal) {
 		unread, err := e.unreadSignals(ctx, &old)
@@ -124,7 +134,8 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 	}
 	// If the old run was terminated, its steps may still be using slots. Let the next activation free those slots, because it begins only
 	// after the steps have ended.
-	if r.HasOldTickets = len(old.Tickets) > 0; r.HasOldTickets {
+	r.HasOldTickets = len(old.Tickets) > 0
+	if r.HasOldTickets {
 		r.activate(ch)
 	} else {
 		r.beginOrDelay(ch, e.clock.Now())
@@ -161,7 +172,8 @@ func (r *run) needsRestartFor(s signal) bool {
 func (r *run) clearSignalStartFlags() {
 	r.Signals = slices.Clone(r.Signals)
 	for i := range r.Signals {
-		r.Signals[i].Starts, r.Signals[i].AfterCancel = false, false
+		r.Signals[i].Starts = false
+		r.Signals[i].AfterCancel = false
 	}
 }
 
@@ -214,10 +226,12 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 	input, opts, areKnown := r.firstArguments()
 	signals := a.signalsOfNextRun(r, o.status)
 	r.Signals = r.Signals[:len(r.Signals)-len(signals)]
-	if a.applyFinalStatus(r, ch, o); len(signals) == 0 {
+	a.applyFinalStatus(r, ch, o)
+	if len(signals) == 0 {
 		return r, nil
 	}
-	finished, fresh := *r, a.newRun(r.DefinitionID, r.ID, input)
+	finished := *r
+	fresh := a.newRun(r.DefinitionID, r.ID, input)
 	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
 	fresh.Carried = r.Carried
 	if !areKnown { // do not record the latest input as the first, or the next restart would go back to it
@@ -248,8 +262,11 @@ func (r *run) firstArguments() (input payload, opts runformat.FirstOptions, areK
 // keepFirstArguments passes firstArguments on to the next generation. Children and schedules never start over, so they save the space.
 func (r *run) keepFirstArguments(next bson.ObjectID) {
 	input, opts, areKnown := r.firstArguments()
-	if opts.ValidIn = next; !areKnown || r.ParentID != "" || runformat.IsSchedule(r.ID, r.DefinitionID) {
-		input, opts = payload{}, runformat.FirstOptions{}
+	opts.ValidIn = next
+	if !areKnown || r.ParentID != "" || runformat.IsSchedule(r.ID, r.DefinitionID) {
+		input = payload{}
+		opts = runformat.FirstOptions{}
 	}
-	r.FirstInput, r.FirstOptions = input, opts
+	r.FirstInput = input
+	r.FirstOptions = opts
 }

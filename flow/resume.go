@@ -84,7 +84,9 @@ func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	var reopened *run
 	var calls []stepOrChildRef
 	err := q.update(ctx, r.ID, func(r *run, ch *mongostore.Changes) error {
-		if reopened, calls = r, r.failedCalls(); !runformat.IsFinished(r.Status) { // a concurrent Resume has reopened the run
+		reopened = r
+		calls = r.failedCalls()
+		if !runformat.IsFinished(r.Status) { // a concurrent Resume has reopened the run
 			return errUnchanged
 		}
 		if err := e.checkResumable(ctx, r); err != nil {
@@ -160,7 +162,9 @@ func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 			r.Resumes = withKey(r.Resumes, call.Step, r.Resumes[call.Step]+1)
 		}
 	}
-	r.FailedSteps, r.Deadline, r.Parent.Deadline = nil, time.Time{}, time.Time{}
+	r.FailedSteps = nil
+	r.Deadline = time.Time{}
+	r.Parent.Deadline = time.Time{}
 	r.activateOrEnqueue(ch, now)
 }
 
@@ -197,7 +201,9 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 			return errUnchanged
 		}
 		r.Parent.Generation = parentRun.Generation // Rewind may have replaced the generation that started the child
-		if r.Parent.Resumes, calls = resumes, r.failedCalls(); len(calls) == 0 {
+		r.Parent.Resumes = resumes
+		calls = r.failedCalls()
+		if len(calls) == 0 {
 			return nil
 		}
 		// The parent's cancellation skipped this child while it was FAILED, so apply the cancellation now.

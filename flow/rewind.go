@@ -55,7 +55,8 @@ type rewind struct {
 
 func (w *rewind) plan(ctx context.Context) error {
 	w.args.Except = slices.Compact(slices.Sorted(slices.Values(w.args.Except)))
-	if w.from = w.history.Get(w.args.Call); w.from == nil && isStepName(w.args.Call) { // after Resume, the step has another name
+	w.from = w.history.Get(w.args.Call)
+	if w.from == nil && isStepName(w.args.Call) { // after Resume, the step has another name
 		w.from = w.history.Get(w.run.currentCall(w.args.Call))
 	}
 	if last := w.run.CurrentRewind(); w.from == nil && last.From != "" && last.From == w.args.Call {
@@ -78,7 +79,8 @@ func (w *rewind) planRepeat(ctx context.Context, last runformat.Rewind) error {
 	if hasEnded, err := w.checkpoints.HasEnded(ctx, w.history.ID, false); err != nil || hasEnded || !slices.Equal(last.Except, w.args.Except) {
 		return cmp.Or(err, refuse("an earlier rewind of run %q has dropped %q; rewind to one of its current checkpoints", w.run.ID, last.From))
 	}
-	w.preview.IsRepeat, w.kept = true, w.history
+	w.preview.IsRepeat = true
+	w.kept = w.history
 	w.apply = func(ctx context.Context) error { return w.deleteDropped(ctx, w.run) }
 	return w.planDescendants(ctx)
 }
@@ -104,7 +106,8 @@ func (w *rewind) selectCheckpoints() error {
 	}
 	w.kept = new(runlog.History)
 	for _, cp := range w.stored {
-		call, decisive := r.currentCall(cp.Name), cp
+		call := r.currentCall(cp.Name)
+		decisive := cp
 		// Keep a child's result if its start is kept, because the child will not report it again. Keep an action's input only together with its
 		// outcome, because an input without an outcome would make the action count as open.
 		if isChildResult(cp.Name) || cp.Kind == runlog.KindAction && call != r.currentCall(w.from.Name) {
@@ -152,7 +155,8 @@ func (w *rewind) selectSignals() error {
 const maxCopiesPerInsert = 1000
 
 func (w *rewind) copyAndSwitch(ctx context.Context) (err error) {
-	r, ch := *w.run, mongostore.Changes{}
+	r := *w.run
+	ch := mongostore.Changes{}
 	// Give the new generation a timestamp an hour ahead. No run refers to the copies until the commit, so the scan for orphaned checkpoints
 	// could otherwise delete them.
 	next := generationID{Generation: bson.NewObjectIDFromTimestamp(w.now().Add(time.Hour)), Run: r.ID}
@@ -207,7 +211,10 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}
-	r.Signals, r.Result, r.Published, r.PublishedAfter = w.signals, payload{}, nil, 0
+	r.Signals = w.signals
+	r.Result = payload{}
+	r.Published = nil
+	r.PublishedAfter = 0
 	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{
 		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
@@ -224,10 +231,12 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 // effect before the rewind. A cancellation must therefore not skip that step.
 func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 	r.cancelTimer(ch)
-	if r.Status = runformat.Running; !r.Cancel {
+	r.Status = runformat.Running
+	if !r.Cancel {
 		r.Deadline = time.Time{}
 	}
-	if r.activateOrEnqueue(ch, now); r.isQueued() {
+	r.activateOrEnqueue(ch, now)
+	if r.isQueued() {
 		r.Tickets[0].MayHaveBegun = true
 	}
 	r.setCleanVersion(false)
@@ -323,7 +332,8 @@ func (w *rewind) planDescendants(ctx context.Context) error {
 		return err
 	}
 	for level := []*descendant{{run: *w.run, queue: w.queue}}; len(level) > 0; {
-		children, errs := make([][]*descendant, len(level)), make([]error, len(level))
+		children := make([][]*descendant, len(level))
+		errs := make([]error, len(level))
 		wait.RunConcurrently(len(level), func(i int) { children[i], errs[i] = w.readChildren(ctx, level[i], queues) })
 		if err := cmp.Or(errs...); err != nil {
 			return err
@@ -488,7 +498,8 @@ var sectionOrder = []string{
 
 // describe sets the sections and the notes of the preview.
 func (w *rewind) describe() {
-	r, byTitle := w.run, map[string][]runquery.PreviewCall{}
+	r := w.run
+	byTitle := map[string][]runquery.PreviewCall{}
 	add := func(title, name string, mayExcept bool, marks ...string) {
 		byTitle[title] = append(byTitle[title], runquery.PreviewCall{Name: name, Marks: marks, MayExcept: mayExcept})
 	}

@@ -97,7 +97,9 @@ func (r *run) endBackoffs(isAffected func(name string) bool) {
 // activate makes the run due for an activation.
 func (r *run) activate(ch *mongostore.Changes) {
 	r.cancelTimer(ch)
-	r.Status, r.Outcome, r.ActivePath = runformat.Running, "", ""
+	r.Status = runformat.Running
+	r.Outcome = ""
+	r.ActivePath = ""
 	ch.Emits = append(ch.Emits, mongostore.Emit{Event: json.RawMessage(wakeEvent)})
 }
 
@@ -127,13 +129,15 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	if r.Blocked.Pending {
 		pending = pending[:1]
 	}
-	r.Status, r.Outcome = runformat.Waiting, ""
+	r.Status = runformat.Waiting
+	r.Outcome = ""
 	var names []string
 	earliest := wait.EarlierDeadline(r.nextSignalDecodeRetry(now), r.pendingDeadline())
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 || r.Calls[call.Name].Postponed > 0 {
-			r.Status, r.Outcome = runformat.Retrying, call.Error
+			r.Status = runformat.Retrying
+			r.Outcome = call.Error
 		}
 		earliest = wait.EarlierDeadline(earliest, call.Until)
 	}
@@ -167,9 +171,15 @@ func sortedByName(pending []Pending) []Pending {
 // finish gives the run a final status. A child then notifies its parent.
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
-	r.Status, r.Outcome, r.ActivePath = status, message, ""
-	r.Calls, r.Blocked, r.FailedSteps, r.Failure = r.callsKeptWhenFinished(), callState{}, nil, runformat.Failure{}
-	r.Failing, r.Undoing = runformat.Failing{}, runformat.Undoing{}
+	r.Status = status
+	r.Outcome = message
+	r.ActivePath = ""
+	r.Calls = r.callsKeptWhenFinished()
+	r.Blocked = callState{}
+	r.FailedSteps = nil
+	r.Failure = runformat.Failure{}
+	r.Failing = runformat.Failing{}
+	r.Undoing = runformat.Undoing{}
 	r.dropTickets(ticket.IsWaiting)
 	if r.ParentID != "" {
 		ch.Emits = append(ch.Emits, mongostore.Emit{TargetID: r.ParentID, Event: json.RawMessage(notifyEvent)})

@@ -100,7 +100,8 @@ type schedule struct {
 // markSchedulesActive notes that a call of Run or Drain begins.
 func (e *Engine) markSchedulesActive() {
 	for _, s := range e.schedules {
-		if s.activeSince = e.now(); s.firstActiveAt.IsZero() {
+		s.activeSince = e.now()
+		if s.firstActiveAt.IsZero() {
 			s.firstActiveAt = s.activeSince
 		}
 	}
@@ -109,7 +110,8 @@ func (e *Engine) markSchedulesActive() {
 // execute is the workflow function of the schedule's own run. It sleeps until the next time, starts the due runs and continues as new. Its
 // input is the last scheduled time.
 func (s *schedule) execute(c *Context, input payload) (payload, error) {
-	a, last := c.activation, decodeOrBlockRun[time.Time](c, "the input", input)
+	a := c.activation
+	last := decodeOrBlockRun[time.Time](c, "the input", input)
 	computed := s.next(last)
 	own := schedulePosition{last: last, next: computed.UTC(), loc: computed.Location()}
 	first := own.next
@@ -210,7 +212,8 @@ func (s *schedule) isRunFor(at time.Time, r *run) bool {
 
 // startRun starts the run for a scheduled time. It returns a *bugError if trying again would not help.
 func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
-	e, id := s.engine, s.runID(at)
+	e := s.engine
+	id := s.runID(at)
 	defer func() {
 		if p := recover(); p != nil {
 			e.log.Error("flow: a workflow panicked", "run", s.id, "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
@@ -336,7 +339,8 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 // would not know of the run, and could start a later one that overlaps it. The commit fails if the lease is lost.
 func storeChosenTime(c *Context, at time.Time) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) (mustCommit bool) {
-		mustCommit, r.ChosenTime = !r.ChosenTime.Equal(at), at
+		mustCommit = !r.ChosenTime.Equal(at)
+		r.ChosenTime = at
 		return mustCommit
 	}))
 }
@@ -366,7 +370,8 @@ func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTi
 // suspendUntilNextPoll stops the branch until it is time to check the previous run again. That run is not a child, and so sends no
 // notification. Unlike Sleep, a poll stores no checkpoint, so a long wait does not grow the history.
 func suspendUntilNextPoll(c *Context, runID string) {
-	a, name := c.activation, runformat.PreviousRunKind.Call(runID)
+	a := c.activation
+	name := runformat.PreviousRunKind.Call(runID)
 	call, _ := a.calls.stateOrNew(name, a.now)
 	now := a.now()
 	call.Until = roundUpForTimer(now.Add(min(max(now.Sub(call.Since)/10, time.Second), time.Minute)))
@@ -476,7 +481,10 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 }
 
 // Each record claims that the engine runs for another 15 s, and is renewed every 10 s. So it covers the time up to any crash.
-const busyPeriodRenewalInterval, busyPeriodExtension = 10 * time.Second, 15 * time.Second
+const (
+	busyPeriodRenewalInterval = 10 * time.Second
+	busyPeriodExtension       = 15 * time.Second
+)
 
 // loadIfActive returns the schedule's own run, or nil if the schedule would start no runs even with a free worker, as in a pause.
 func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
@@ -521,7 +529,8 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
-	if first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned); kind == timeBeforeScheduleChange {
+	first, kind = s.reconcileWithPlannedTime(own.last, own.next, planned)
+	if kind == timeBeforeScheduleChange {
 		return s.skipTimesBeforeChange(first).next, timeOnSchedule, true
 	}
 	return first, kind, true
@@ -623,7 +632,8 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 	if kind == timeBeforeScheduleChange {
 		p = s.skipTimesBeforeChange(first)
 	}
-	r.ChangedAt, r.ChangedNext = time.Time{}, time.Time{}
+	r.ChangedAt = time.Time{}
+	r.ChangedNext = time.Time{}
 	r.setPosition(p, s.engine.now())
 	if runformat.IsFinished(r.Status) {
 		r.Calls = r.callsKeptWhenFinished()
@@ -660,7 +670,9 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		}
 		fresh := e.newRun(id, id, r.Input)
 		fresh.Calls = schedulePosition{next: planned}.pendingSleepCalls(since)
-		fresh.ChosenTime, fresh.ChangedAt, fresh.ChangedNext = r.ChosenTime, r.ChangedAt, r.ChangedNext
+		fresh.ChosenTime = r.ChosenTime
+		fresh.ChangedAt = r.ChangedAt
+		fresh.ChangedNext = r.ChangedNext
 		fresh.Zone = r.Zone
 		return e.replaceRun(ctx, r, ch, fresh)
 	})

@@ -54,7 +54,8 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 		at, err := time.Parse(time.RFC3339Nano, call.Name)
 		isPlan := call.Kind == runformat.SleepKind && err == nil && at.After(last)
 		if isPlan && (since.After(newest) || since.Equal(newest) && at.After(planned)) {
-			planned, newest = at, since
+			planned = at
+			newest = since
 		}
 		return at, isPlan
 	}
@@ -92,7 +93,8 @@ const (
 
 // reconcileWithPlannedTime chooses between own, the next time by this engine's code, and planned, the time that the run has stored.
 func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.Time, scheduledTimeKind) {
-	isEarly, wasDue := own.Before(s.firstActiveAt), !planned.After(s.firstActiveAt)
+	isEarly := own.Before(s.firstActiveAt)
+	wasDue := !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
@@ -151,7 +153,8 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now
 		}
 	}
 	if kind == timeMissedByOldSchedule {
-		due, p = append(due, first), s.positionSkippingToDeploy(r, first, kind)
+		due = append(due, first)
+		p = s.positionSkippingToDeploy(r, first, kind)
 	} else {
 		advance(first)
 	}
@@ -192,7 +195,8 @@ func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
 	if since.Equal(r.ChangedAt) && s.hasRecordedDeployTime(r, planned) {
 		return false
 	}
-	r.ChangedAt, r.ChangedNext = since, s.skipTimesBefore(planned, since).next
+	r.ChangedAt = since
+	r.ChangedNext = s.skipTimesBefore(planned, since).next
 	return true
 }
 

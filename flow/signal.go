@@ -111,7 +111,8 @@ func (q *queue) enforceSignalLimits(ctx context.Context, r *run, ch *mongostore.
 func (r *run) dropSignal(i int) {
 	r.Signals[i].Payload = payload{}
 	all := append(slices.Clip(r.DroppedSignals), r.Signals[i])
-	r.Signals, r.DroppedSignals = slices.Delete(r.Signals, i, i+1), all[max(len(all)-maxRecordedDroppedSignals, 0):]
+	r.Signals = slices.Delete(r.Signals, i, i+1)
+	r.DroppedSignals = all[max(len(all)-maxRecordedDroppedSignals, 0):]
 }
 
 func areWithinSignalLimits(signals []signal) bool {
@@ -257,7 +258,8 @@ func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isL
 
 func (st *signalState) recordDecodeError(s signal, cause error) {
 	a := st.activation
-	reason, isNew := shorten(toStorableText(cause.Error()), maxDecodeErrorBytes), false
+	reason := shorten(toStorableText(cause.Error()), maxDecodeErrorBytes)
+	isNew := false
 	a.locked(func() {
 		isNew = s.Error == "" && st.decodeErrors[s.Number] == ""
 		st.decodeErrors = withKey(st.decodeErrors, s.Number, reason)

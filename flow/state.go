@@ -31,7 +31,10 @@ func (c *Context) SetState(v any) {
 	a := c.activation
 	state, err := a.encodeUntyped(c.RunID(), "state", v, maxStateOrReplyBytes)
 	c.blockIfInvalid("SetState", err)
-	a.locked(func() { a.publisher.draft.state, a.publisher.draft.isStateOlder = &state, false })
+	a.locked(func() {
+		a.publisher.draft.state = &state
+		a.publisher.draft.isStateOlder = false
+	})
 }
 
 // State decodes the run's latest value of Context.SetState into v, and returns the run's status, such as "WAITING". It leaves v unchanged
@@ -222,20 +225,23 @@ func (p *publisher) beginAnswer() {
 //
 // A request's checkpoint is stored before its reply. After a crash between the two, the replay computes the reply again.
 func (p *publisher) addReply(c *Context, number int64, reply any) {
-	a, q := p.activation, request{Signal: number}
+	a := p.activation
+	q := request{Signal: number}
 	isOpen := func(q request) bool { return q.Signal == number && !q.IsAnswered() }
 	mayBeAwaited := number > a.initial.LastSignal || slices.ContainsFunc(a.initial.Requests, isOpen)
 	if mayBeAwaited {
 		var err error
 		if q.Reply, err = a.encodeUntyped(c.RunID(), "reply", reply, maxStateOrReplyBytes); err != nil {
-			q.Failure, q.Error = runformat.ReplyInvalid, shorten(toStorableText(err.Error()), maxDecodeErrorBytes)
+			q.Failure = runformat.ReplyInvalid
+			q.Error = shorten(toStorableText(err.Error()), maxDecodeErrorBytes)
 		}
 	}
 	a.locked(func() {
 		if mayBeAwaited {
 			p.draft.replies = append(p.draft.replies, q)
 		}
-		p.draft.lastSignal, p.hasPassedReplies = number, p.hasPassedReplies || number == a.initial.PublishedAfter
+		p.draft.lastSignal = number
+		p.hasPassedReplies = p.hasPassedReplies || number == a.initial.PublishedAfter
 		if len(c.path) > 0 && p.hasReleased { // a branch may end without another call, while its siblings wait for days
 			p.releaseLocked(false)
 		}
@@ -248,7 +254,8 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 func (p *publisher) releaseLocked(hasSucceeded bool) {
 	a := p.activation
 	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()
-	if p.hasReleased = true; !isBehind || hasSucceeded || len(p.draft.replies) > 0 {
+	p.hasReleased = true
+	if !isBehind || hasSucceeded || len(p.draft.replies) > 0 {
 		p.released = p.draft
 		p.syncRepliesLocked()
 	}
@@ -283,14 +290,18 @@ func (p *publisher) applyLocked(r *run) (hasChanged bool) {
 	a := p.activation
 	if state := p.released.state; state != nil {
 		hasChanged = !reflect.DeepEqual(r.Published, state)
-		r.Published, r.PublishedAfter = state, p.released.lastSignal
+		r.Published = state
+		r.PublishedAfter = p.released.lastSignal
 	}
 	var kept, answered []request
 	for _, q := range r.Requests {
 		if q.IsAnswered() {
 			kept = append(kept, q)
 		} else if answer, ok := p.answerLocked(r, q); ok {
-			answer.Key, answer.Name, answer.Signal, answer.AnsweredAt = q.Key, q.Name, q.Signal, a.now()
+			answer.Key = q.Key
+			answer.Name = q.Name
+			answer.Signal = q.Signal
+			answer.AnsweredAt = a.now()
 			answered = append(answered, answer)
 		} else if q.Signal > a.initial.LastSignal || a.initial.IsUnread(q) || a.history.HasConsumed(q.Signal) {
 			kept = append(kept, q) // any other request was taken by an earlier generation, so no replay can answer it
@@ -308,7 +319,8 @@ func (p *publisher) answerLocked(r *run, q request) (_ request, ok bool) {
 		return p.released.replies[i], true
 	}
 	cause := p.activation.signals.decodeErrors[q.Signal]
-	if ok = cause != "" && r.IsUnread(q); ok {
+	ok = cause != "" && r.IsUnread(q)
+	if ok {
 		r.dropSignal(slices.IndexFunc(r.Signals, func(s signal) bool { return s.Number == q.Signal }))
 	}
 	return request{Failure: runformat.RequestRejected, Error: cause}, ok
@@ -324,10 +336,12 @@ const (
 // evictAnswers removes the oldest answered requests, once the replies exceed the limits on their size, or on their count and age. The
 // answered requests must be sorted by the time of their answers.
 func evictAnswers(requests []request, now func() time.Time) []request {
-	count, size := 0, 0
+	count := 0
+	size := 0
 	for i, q := range slices.Backward(requests) {
 		if q.IsAnswered() {
-			count, size = count+1, size+requestOverheadBytes+len(q.Key)+len(q.Name)+len(q.Error)+q.Reply.Size()
+			count++
+			size = size + requestOverheadBytes + len(q.Key) + len(q.Name) + len(q.Error) + q.Reply.Size()
 			if size > maxKeptAnswerBytes || count > minKeptAnswers && now().Sub(q.AnsweredAt) > minAnswerAge {
 				return append(slices.DeleteFunc(requests[:i+1], request.IsAnswered), requests[i+1:]...)
 			}
@@ -351,7 +365,8 @@ func (r *run) requestsAfterRerun(now time.Time) []request {
 	var unread []request
 	for _, q := range r.Requests {
 		if r.IsUnread(q) {
-			q.Failure, q.AnsweredAt = runformat.RequestUnread, now
+			q.Failure = runformat.RequestUnread
+			q.AnsweredAt = now
 			unread = append(unread, q)
 		}
 	}

@@ -55,9 +55,12 @@ func (o StepOptions) withDefaults(defaults StepOptions) StepOptions {
 	if o.Backoff == nil {
 		o.Backoff = defaults.Backoff
 	}
-	o.MaxAttempts, o.Timeout = cmp.Or(o.MaxAttempts, defaults.MaxAttempts), cmp.Or(o.Timeout, defaults.Timeout)
-	o.Ticket, o.Interruptible = cmp.Or(o.Ticket, defaults.Ticket), o.Interruptible || defaults.Interruptible
-	o.IgnoreCancel, o.MayRepeatAfterCrash = o.IgnoreCancel || defaults.IgnoreCancel, o.MayRepeatAfterCrash || defaults.MayRepeatAfterCrash
+	o.MaxAttempts = cmp.Or(o.MaxAttempts, defaults.MaxAttempts)
+	o.Timeout = cmp.Or(o.Timeout, defaults.Timeout)
+	o.Ticket = cmp.Or(o.Ticket, defaults.Ticket)
+	o.Interruptible = o.Interruptible || defaults.Interruptible
+	o.IgnoreCancel = o.IgnoreCancel || defaults.IgnoreCancel
+	o.MayRepeatAfterCrash = o.MayRepeatAfterCrash || defaults.MayRepeatAfterCrash
 	return o
 }
 
@@ -164,10 +167,12 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 	}
 	c.blockIfInvalid("step", cmp.Or(validateName("name", s.name), err))
 	s.StepOptions = own.withDefaults(a.opts.Step)
-	if s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction && s.Ticket == (Ticket{}); s.MayRepeatAfterCrash {
+	s.MayRepeatAfterCrash = s.MayRepeatAfterCrash && !s.isTransaction && s.Ticket == (Ticket{})
+	if s.MayRepeatAfterCrash {
 		c.pipelinedStepCount++
 	}
-	if s.role = runformat.PlainRole; own.IgnoreCancel {
+	s.role = runformat.PlainRole
+	if own.IgnoreCancel {
 		s.role = runformat.PaymentRole
 	}
 	return c.replayOrExecuteStep(s)
@@ -179,7 +184,8 @@ func (c *Context) replayOrExecuteStep(s *step) (*checkpoint, error) {
 	c.ignoresCancel = s.IgnoreCancel
 	a.dryRuns.noteStep(s)
 	var cp *checkpoint
-	if s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name]); cp == nil {
+	s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name])
+	if cp == nil {
 		a.dryRuns.blockGuessedPayment(c, s)
 		cp = c.retryUntilStored(s)
 	}
@@ -192,10 +198,13 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	a.tickets.validateAndNoteStepTicket(c, s)
 	c.confirmHistoryIsComplete()
 	c.preparePipelineForStep(s)
-	if s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now); s.state.Attempts > 0 {
+	s.state, _ = a.calls.stateOrNew(s.checkpointName, a.now)
+	if s.state.Attempts > 0 {
 		a.attempts.noteFailingStep(s)
 	}
-	if s.state.Role, s.state.Origin = s.role, c.origin(); s.state.MustResolve {
+	s.state.Role = s.role
+	s.state.Origin = c.origin()
+	if s.state.MustResolve {
 		a.calls.setPending(s.checkpointName, s.state)
 		c.stopIf(bugf("a rewind has dropped the resolved result of the action %q; pause the run, and resolve it again", s.checkpointName))
 	}
@@ -205,7 +214,8 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if r.RetryRequests != seenRetryRequests { // Resume was called since the last check, so retry at once
-			s.state.Until, seenRetryRequests = time.Time{}, r.RetryRequests
+			s.state.Until = time.Time{}
+			seenRetryRequests = r.RetryRequests
 			a.locked(func() { a.calls.noteRetryRequestLocked(s.checkpointName, r.RetryRequests) })
 		}
 		isBackingOff := a.now().Before(s.state.Until)
@@ -264,7 +274,10 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	call := a.calls.byName[s.checkpointName]
-	call.Since, call.Interrupted, call.Role, call.Origin = s.state.Since, s.state.Interrupted, s.role, s.state.Origin
+	call.Since = s.state.Since
+	call.Interrupted = s.state.Interrupted
+	call.Role = s.role
+	call.Origin = s.state.Origin
 	if c.cancelGuard.mayBeBehindOtherProcess() && call.Pending { // a crashed process may have completed the step without storing it
 		call.Interrupted = true
 		a.clean.notePossibleCrashedAttemptLocked()
@@ -366,8 +379,11 @@ func mayStemFromShutdown(err error) bool {
 // recordFailedAttempt stores the step's error if it is final. Otherwise it sets the backoff and returns nil. A postponed attempt
 // has a backoff too, but does not count.
 func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
-	a, s := c.activation, try.step
-	s.state.Error, s.state.Interrupted, s.state.MustFinish = toStorableText(err.Error()), false, s.IgnoreCancel
+	a := c.activation
+	s := try.step
+	s.state.Error = toStorableText(err.Error())
+	s.state.Interrupted = false
+	s.state.MustFinish = s.IgnoreCancel
 	ownErr := runner.LimitPostponements(&s.state.Postponed, try.err) // the interceptor's error may hide a postponement
 	isCounted := !runner.IsPostponed(ownErr)
 	if isCounted {
@@ -379,7 +395,8 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 			"run", c.RunID(), "step", s.name, "attempt", try.number, "error", err, "idempotency_key", try.id().key())
 		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may hide the step's code too
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: message, Attempts: try.number}
-		cp.StreamAttempt, cp.Role = try.streamAttemptID, s.role
+		cp.StreamAttempt = try.streamAttemptID
+		cp.Role = s.role
 		return c.storeOrQueueCheckpoint(s, c.stampCheckpoint(cp, s.state.Since))
 	}
 	if runner.IsPostponed(try.err) {
@@ -423,7 +440,8 @@ func (t *attempt) callThroughInterceptor() error {
 		return t.call(ctx)
 	}
 	info := a.newStepInfo(t.name, t.number)
-	info.Action, info.Undo = t.action, t.role == runformat.UndoRole
+	info.Action = t.action
+	info.Undo = t.role == runformat.UndoRole
 	t.userCallsInProgress++
 	err := a.opts.Interceptor(ctx, info, t.call)
 	t.userCallsInProgress--

@@ -126,7 +126,8 @@ func (t *attempt) callWithEmitter(ctx context.Context) (_ payload, err error) {
 			// label below makes that transaction abort and retry, so that the stream can be created.
 			err = mongo.CommandError{Message: writeErr.Error(), Labels: []string{"TransientTransactionError"}}
 		} else if writeErr != nil {
-			t.errEndingActivation, err = writeErr, newItemsLostError(writeErr)
+			t.errEndingActivation = writeErr
+			err = newItemsLostError(writeErr)
 		}
 	}()
 	return t.fn(context.WithValue(ctx, emitterContextKey{}, stepEmitter{a, em}))

@@ -35,7 +35,9 @@ import (
 func (c *Context) HasCall(name string) bool {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
-	a, call, names := c.activation, runformat.ParseCall(name), []string{name}
+	a := c.activation
+	call := runformat.ParseCall(name)
+	names := []string{name}
 	switch call.Kind {
 	case runformat.StepKind, runformat.ActionKind:
 		names = []string{runformat.StepCall(call.Name, 0), runformat.ActionKind.Call(call.Name), a.initial.currentCall(name)}
@@ -110,7 +112,8 @@ func (a *activation) missedCalls(d dryRun, calls []string) []string {
 // checkIfStrict makes the dry run of Options.Strict, and sets strictBug if the run must be blocked. A check during the real replay would
 // come too late: by the time it found a missed call, the changed code could already have begun a step, or stored a Keep.
 func (a *activation) checkIfStrict() error {
-	r, dr := a.initial, &a.dryRuns
+	r := a.initial
+	dr := &a.dryRuns
 	if !a.opts.Strict || r.IsUndoing() || runformat.IsSchedule(r.ID, r.DefinitionID) {
 		return nil
 	}
@@ -119,7 +122,8 @@ func (a *activation) checkIfStrict() error {
 		return nil
 	}
 	d := dr.runDry(dryRunOptions{precedesReplay: true, abort: a.ctx.Done()})
-	if dr.strictBug = d.activationFailure; dr.strictBug == nil {
+	dr.strictBug = d.activationFailure
+	if dr.strictBug == nil {
 		dr.strictBug = a.missedCallsBug(d, a.missedCalls(d, calls))
 	}
 	if dr.strictBug != nil || len(r.CurrentExceptions().Unreached) == 0 {
@@ -430,7 +434,8 @@ func (a *activation) toComparableJSON(stored payload, decoded any) (before, afte
 	if stored.JSON != "" {
 		return nil, nil, nil
 	}
-	if before = a.toGenericJSON(stored); bytes.ContainsRune(before, '{') {
+	before = a.toGenericJSON(stored)
+	if bytes.ContainsRune(before, '{') {
 		stored, err = a.encode(a.initial.ID, "value", decoded, math.MaxInt)
 		after = a.toGenericJSON(stored)
 	}

@@ -70,19 +70,25 @@ func (r *run) activateOrEnqueue(ch *mongostore.Changes, now time.Time) {
 
 // enqueue suspends the run until its own ticket is admitted. The run has no event or timer meanwhile, so workers never scan it.
 func (r *run) enqueue(own ticket) {
-	r.Tickets, r.Status, r.Outcome, r.ActivePath = []ticket{own}, runformat.Waiting, "", own.CallName()
+	r.Tickets = []ticket{own}
+	r.Status = runformat.Waiting
+	r.Outcome = ""
+	r.ActivePath = own.CallName()
 }
 
 // admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. The map's value becomes ticket.IsRated.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
 	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
-	if r.Tickets = append([]ticket{}, r.Tickets...); runformat.IsFinished(r.Status) {
+	r.Tickets = append([]ticket{}, r.Tickets...)
+	if runformat.IsFinished(r.Status) {
 		r.dropTickets(ticket.IsWaiting)
 	}
 	admitsAny := false
 	for i, t := range r.Tickets {
 		if rated, isGranted := isRated[t.ID]; isGranted && t.IsWaiting() {
-			r.Tickets[i].State, r.Tickets[i].IsRated, admitsAny = runformat.TicketAdmitted, rated, true
+			r.Tickets[i].State = runformat.TicketAdmitted
+			r.Tickets[i].IsRated = rated
+			admitsAny = true
 		}
 	}
 	if admitsAny {
@@ -114,9 +120,11 @@ func (r *run) pendingTickets() (pending []Pending) {
 		if !t.IsWaiting() {
 			continue
 		}
-		name, since := t.CallName(), limits.IssuedAt(t.ID)
+		name := t.CallName()
+		since := limits.IssuedAt(t.ID)
 		if i, ok := indexByName[name]; !ok {
-			indexByName, pending = withKey(indexByName, name, len(pending)), append(pending, Pending{Name: name, Since: since})
+			indexByName = withKey(indexByName, name, len(pending))
+			pending = append(pending, Pending{Name: name, Since: since})
 		} else if since.Before(pending[i].Since) {
 			pending[i].Since = since
 		}
@@ -162,7 +170,8 @@ func (tc *ticketChanges) applyLocked(r *run) {
 		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requestedByCall[t.Call].ID {
 			r.Tickets[i].MayHaveBegun = true
 		}
-		if delete(missing, t.Call); tc.begunIDs[t.ID] {
+		delete(missing, t.Call)
+		if tc.begunIDs[t.ID] {
 			r.Tickets[i].State = runformat.TicketBegun
 		}
 	}
@@ -198,7 +207,8 @@ func (tc *ticketChanges) save() error {
 
 // requeueForSlot makes a run wait for its slot again. An earlier release, which ignores tickets, has woken it and may have executed it.
 func (a *activation) requeueForSlot() error {
-	r, own := a.initial, newTicket(a.initial.Ticket, "", a.now())
+	r := a.initial
+	own := newTicket(a.initial.Ticket, "", a.now())
 	before := r.Tickets
 	own.MayHaveBegun = true
 	r.enqueue(own)
@@ -230,7 +240,8 @@ func (tc *ticketChanges) beginActivation() error {
 			return err
 		}
 	}
-	if own, _ := a.initial.OwnTicket(); a.checkRegistrations() == nil {
+	own, _ := a.initial.OwnTicket()
+	if a.checkRegistrations() == nil {
 		tc.markBegun(own)
 	}
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // the syncer frees any slot that a completed step has kept after a crash
@@ -262,7 +273,8 @@ func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	tc.activation.stateMu.Lock()
 	defer tc.activation.stateMu.Unlock()
 	if r.Version > tc.storedAtVersion {
-		tc.storedByCall, tc.storedAtVersion = make(map[string]ticket, len(r.Tickets)), r.Version
+		tc.storedByCall = make(map[string]ticket, len(r.Tickets))
+		tc.storedAtVersion = r.Version
 		for _, t := range r.Tickets {
 			tc.storedByCall[t.Call] = t
 		}
@@ -310,7 +322,8 @@ func (tc *ticketChanges) release(t ticket) {
 // replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy changed the options.
 func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a := c.activation
-	if tc.release(old); s.Ticket == (Ticket{}) {
+	tc.release(old)
+	if s.Ticket == (Ticket{}) {
 		c.stopIf(tc.save()) // commit the release first: after a crash, a ticket that still waits would suggest that the step never began
 		return
 	}

@@ -49,19 +49,22 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	a := t.branch.activation
 	var cp *checkpoint
 	var fnErr, insertErr error
-	aborts, known := 0, a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
+	aborts := 0
+	known := a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
 	err := hook.WorkerTransaction(ctx, a.transactions, func(ctx context.Context) error {
 		// If cp is set, the function succeeded in the previous try. Count that try if the insert of cp found the transaction aborted, or if the
 		// commit failed. Such retries need a limit, because a function that swallows a server error causes them forever.
 		if cp != nil && (insertErr == nil || mongox.HasCode(insertErr, mongox.CodeNoSuchTransaction)) {
-			if aborts++; aborts == maxUnexplainedAborts {
+			aborts++
+			if aborts == maxUnexplainedAborts {
 				return errors.New("the server keeps aborting the transaction")
 			}
 		}
 		insertErr = nil
 		slow := time.AfterFunc(maxTransactionSlotHoldTime, releaseSlot)
 		cp, fnErr = t.callFunction(ctx)
-		if slow.Stop(); fnErr != nil {
+		slow.Stop()
+		if fnErr != nil {
 			return fnErr
 		}
 		if t.branch.stopped.Load() || !mongo.SessionFromContext(ctx).TransactionRunning() {
@@ -73,7 +76,8 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	})
 	switch timedOut := ctx.Err() != nil && a.ctx.Err() == nil; {
 	case err == nil:
-		t.result, t.isTransactionCommitted = cp, true
+		t.result = cp
+		t.isTransactionCommitted = true
 	case mongo.IsDuplicateKeyError(insertErr), errors.Is(insertErr, runlog.ErrRunEnded):
 		t.wasAbortedAsObsolete = true
 		return nil

@@ -62,7 +62,8 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 		return v.run, nil
 	}
 	a := v.activation
-	now, began := a.now(), time.Now()
+	now := a.now()
+	began := time.Now()
 	state, err := retryTransientValue(a, func() (hook.RunState, error) { return a.leases.CheckRun(a.ctx, v.run) })
 	if err == nil && state.HasChanged {
 		err = v.reloadLocked(a.ctx)
@@ -70,7 +71,9 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.readAt, v.readAtSystemTime, v.wasReadBeforeCheckpoints = now, began, false
+	v.readAt = now
+	v.readAtSystemTime = began
+	v.wasReadBeforeCheckpoints = false
 	if state.LeaseToken != a.event.Token || v.run.isSuspended() { // another activation has taken over
 		a.branches.windDown()
 	}
@@ -100,7 +103,8 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
 		return runlog.ErrRunEnded
 	}
-	if v.run = r; r.Cancel {
+	v.run = r
+	if r.Cancel {
 		a.interruptions.interruptAttempts(ErrCancelled)
 	}
 	a.branches.wakeParked()
@@ -139,12 +143,15 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 			return err
 		}
 		v.mayHaveResetCrashCount = v.mayHaveResetCrashCount || resetsCrashCount
-		if r.recordNoWaitingStepBegan(a.event.Attempt); v.mayHaveResetCrashCount {
+		r.recordNoWaitingStepBegan(a.event.Attempt)
+		if v.mayHaveResetCrashCount {
 			r.recordNoWaitingStepBegan(1)
 		}
 		err = a.retryTransient(a.ctx, func() error { return a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount) })
-		if a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err); err == nil {
-			v.run, v.hasResetCrashCount = &r, v.hasResetCrashCount || resetsCrashCount
+		a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err)
+		if err == nil {
+			v.run = &r
+			v.hasResetCrashCount = v.hasResetCrashCount || resetsCrashCount
 			a.waiters.notify(&r)
 			return nil
 		}
@@ -201,7 +208,8 @@ func (a *activation) saveProgressUnless(isStored func(*run) bool) error {
 		}
 		a.locked(func() {
 			a.applyProgressLocked(r)
-			r.Labels, resetsCrashCount = maps.Clone(a.labels), a.calls.hasNewCheckpoint && a.event.Attempt > 1
+			r.Labels = maps.Clone(a.labels)
+			resetsCrashCount = a.calls.hasNewCheckpoint && a.event.Attempt > 1
 		})
 		return true, resetsCrashCount, a.pipeline.flush() // store the queued checkpoints last, because r may depend on any of them
 	})
@@ -261,7 +269,8 @@ func (k *runSyncer) wake() {
 	defer k.mu.Unlock()
 	if k.wakeups == nil && !k.isStopped {
 		ctx, quit := context.WithCancel(k.activation.ctx)
-		k.wakeups, k.quit = make(chan struct{}, 1), quit
+		k.wakeups = make(chan struct{}, 1)
+		k.quit = quit
 		k.goroutine.Go(func() { k.run(ctx) })
 	}
 	wait.TrySend(k.wakeups, struct{}{})
@@ -325,7 +334,8 @@ func (w *syncerRegistry) add(k *runSyncer) (remove func()) {
 	a := k.activation
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byRun = withKey(w.byRun, a.initial.ID, k); w.stopPolling == nil {
+	w.byRun = withKey(w.byRun, a.initial.ID, k)
+	if w.stopPolling == nil {
 		var ctx context.Context
 		ctx, w.stopPolling = context.WithCancel(context.Background())
 		go w.poll(ctx, a.queue)

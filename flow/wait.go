@@ -143,7 +143,8 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) (_ *checkpo
 	var notBefore time.Time
 	isOver := !state.Until.IsZero() && !a.now().Before(state.Until)
 	if isOver && (isNew || !w.isSleep()) {
-		if notBefore = state.Until; isNew {
+		notBefore = state.Until
+		if isNew {
 			notBefore = a.now().Add(1) // a time in the future forces a new read of the run, even if a test's clock stands still
 		}
 	}
@@ -223,7 +224,8 @@ func SelectUntil(c *Context, name string, t time.Time, sources ...Source) (int, 
 	defer c.endCall()
 	c.blockIfInvalid("SelectUntil", validateName("name", name))
 	w := c.newTimedWait(runformat.SelectKind.Call(name), 0)
-	w.deadline, w.isDeadlineFixed = c.validateDeadline("SelectUntil", t), true
+	w.deadline = c.validateDeadline("SelectUntil", t)
+	w.isDeadlineFixed = true
 	return c.selectSource(name, w, sources)
 }
 
@@ -280,7 +282,8 @@ func (c *Context) validateSources(sources []Source) []source {
 	if len(sources) == 0 {
 		c.blockIfInvalid("Select", invalid("sources", "must not be empty"))
 	}
-	checked, isUsed := make([]source, len(sources)), make(map[[2]string]bool, len(sources))
+	checked := make([]source, len(sources))
+	isUsed := make(map[[2]string]bool, len(sources))
 	for i, s := range sources {
 		if s != nil {
 			checked[i] = s.source()

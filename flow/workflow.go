@@ -148,7 +148,9 @@ func (e *Engine) validateStartOptions(field string, o StartOptions) error {
 
 // applyOptions copies o into a run that is not stored yet.
 func (r *run) applyOptions(o StartOptions) {
-	r.Labels, r.Ticket, r.Timeout = maps.Clone(o.Labels), runformat.Ticket(o.Ticket), o.Timeout
+	r.Labels = maps.Clone(o.Labels)
+	r.Ticket = runformat.Ticket(o.Ticket)
+	r.Timeout = o.Timeout
 	r.FirstOptions = runformat.FirstOptions{ValidIn: r.Generation, Labels: r.Labels, Timeout: r.Timeout}
 	if !o.At.IsZero() {
 		r.StartAt = roundUpForTimer(o.At)
@@ -243,7 +245,9 @@ func (r *run) beginOrDelay(ch *mongostore.Changes, now time.Time) {
 	if r.Ticket.Limit == "" {
 		r.startDeadline(r.StartAt)
 	}
-	r.Status, r.Outcome, r.ActivePath = runformat.Waiting, "", runformat.StartCall
+	r.Status = runformat.Waiting
+	r.Outcome = ""
+	r.ActivePath = runformat.StartCall
 	ch.Timers = append(ch.Timers, mongostore.TimerOp{Path: wakeTimerPath, FireAt: r.StartAt})
 }
 
@@ -263,11 +267,13 @@ func (a *activation) wasWokenBeforeStartTime() bool {
 // resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees any slots
 // left by a previous run with the same ID. No step can still be using those slots, because this activation holds the lease.
 func (a *activation) resetToUnstarted() error {
-	r, ch := a.initial, mongostore.Changes{Acks: []mongostore.Entry{a.event}}
+	r := a.initial
+	ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 	before := r.Tickets
 	_ = r.applyExternalChange(func() error {
 		r.dropTickets(func(ticket) bool { return true })
-		r.HasOldTickets, r.Deadline = false, time.Time{}
+		r.HasOldTickets = false
+		r.Deadline = time.Time{}
 		// If SignalWithStart was called after Cancel, its caller expects a run to handle the signal, so drop the cancellation.
 		if slices.ContainsFunc(r.Signals, func(s signal) bool { return isDecodableStartSignal(s) && s.AfterCancel }) {
 			r.clearCancellation()
@@ -277,7 +283,8 @@ func (a *activation) resetToUnstarted() error {
 		return nil
 	})
 	_, err := a.runs.Commit(a.ctx, r, ch)
-	if a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err); err == nil && runformat.IsFinished(r.Status) {
+	a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+	if err == nil && runformat.IsFinished(r.Status) {
 		a.announceFinishedRun(a.queue, r)
 	}
 	return err
@@ -359,7 +366,8 @@ func (all *runWaiters) register(id string, isAwaited func(*run) bool) (w *runWai
 	return w, func() {
 		all.mu.Lock()
 		defer all.mu.Unlock()
-		if all.byID[id] = slices.DeleteFunc(all.byID[id], func(other *runWaiter) bool { return other == w }); len(all.byID[id]) == 0 {
+		all.byID[id] = slices.DeleteFunc(all.byID[id], func(other *runWaiter) bool { return other == w })
+		if len(all.byID[id]) == 0 {
 			delete(all.byID, id)
 		}
 	}
@@ -397,7 +405,8 @@ const (
 func (e *Engine) await(
 	ctx context.Context, w *runWaiter, writtenAt time.Time, earlyInterval time.Duration, load func() (*run, error), isOver func(*run) bool,
 ) (*run, error) {
-	began, poll := time.Now(), time.NewTimer(0)
+	began := time.Now()
+	poll := time.NewTimer(0)
 	nextPollAfter := func(now time.Time) time.Time {
 		return nextPollTime(now, now.Sub(began), shortestPollInterval(now.Sub(writtenAt), earlyInterval, e.waiters.countRuns()))
 	}

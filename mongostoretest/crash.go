@@ -67,7 +67,8 @@ func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Cli
 	tb.Helper()
 	client, name := Database(tb)
 	c := &crashTest{tb: tb, newApp: app, db: client.Database(name)}
-	want, again := c.runTrial(crashPoint{}), c.runTrial(crashPoint{})
+	want := c.runTrial(crashPoint{})
+	again := c.runTrial(crashPoint{})
 	switch {
 	case want.writes == 0:
 		tb.Fatalf("mongostoretest: CrashAfterEachWrite: no write to crash at: App.Steps and App.Relays must write through the given client")
@@ -129,7 +130,8 @@ func (c *crashTest) runTrial(at crashPoint) trialResult {
 	c.tb.Helper()
 	clock := new(Clock)
 	first := newProcess(c.tb, c.db.Client(), at)
-	last, history := first, "the process did not crash"
+	last := first
+	history := "the process did not crash"
 	defer func() { c.cleanUp(first, last) }()
 	crashed := first.execute(func() {
 		app := c.buildApp(first, clock)
@@ -137,11 +139,13 @@ func (c *crashTest) runTrial(at crashPoint) trialResult {
 		first.runApp(app, clock, progress{lastStep: clock.Now()})
 	})
 	if crashed {
-		last, history = newProcess(c.tb, c.db.Client(), crashPoint{}), first.gate.describeCrash()
+		last = newProcess(c.tb, c.db.Client(), crashPoint{})
+		history = first.gate.describeCrash()
 		sharedTestStateOf(c.db.Name()).replaceHandlerLock()
 		last.execute(func() {
 			failIf(last, "cannot end the writes of the crashed process", first.gate.endWrites())
-			app, at := c.buildApp(last, clock), first.lastProgress()
+			app := c.buildApp(last, clock)
+			at := first.lastProgress()
 			at.lastStep = at.lastStep.Add(timeUntilLeasesExpire(last, clock, app.Relays))
 			last.runApp(app, clock, at)
 		})

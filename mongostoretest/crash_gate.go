@@ -160,7 +160,8 @@ func (g *crashGate) endWrites() error {
 	defer cancel()
 	for {
 		g.mu.Lock()
-		inFlight, sessions := len(g.inFlight), slices.Collect(maps.Keys(g.transactions))
+		inFlight := len(g.inFlight)
+		sessions := slices.Collect(maps.Keys(g.transactions))
 		g.mu.Unlock()
 		// Kill the sessions on every pass, because a write in flight may be waiting for a transaction, or may begin one.
 		if err := killSessions(ctx, g.direct, sessions); err != nil || inFlight == 0 {

@@ -93,7 +93,8 @@ func (p *process) popCleanup() (cleanup func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if last := len(p.cleanups) - 1; last >= 0 {
-		cleanup, p.cleanups = p.cleanups[last], p.cleanups[:last]
+		cleanup = p.cleanups[last]
+		p.cleanups = p.cleanups[:last]
 	}
 	return cleanup
 }

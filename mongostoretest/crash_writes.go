@@ -60,7 +60,8 @@ func collectionOf(m *proxy.Message) string {
 
 // describeWrite returns a text such as "update executions: order-1, order-2".
 func describeWrite(m *proxy.Message) string {
-	text, ids := strings.TrimSpace(m.Command+" "+collectionOf(m)), writtenIDs(m)
+	text := strings.TrimSpace(m.Command + " " + collectionOf(m))
+	ids := writtenIDs(m)
 	if more := len(ids) - maxItemsInFailureOutput; more > 0 {
 		ids = append(ids[:maxItemsInFailureOutput], fmt.Sprintf("and %d more", more))
 	}

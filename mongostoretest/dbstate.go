@@ -47,7 +47,8 @@ func retainSharedTestState(tb testing.TB, database string) *sharedTestState {
 	tb.Cleanup(func() {
 		statesByDatabaseMu.Lock()
 		defer statesByDatabaseMu.Unlock()
-		if w.refCount--; w.refCount == 0 {
+		w.refCount--
+		if w.refCount == 0 {
 			delete(statesByDatabase, database)
 		}
 	})

@@ -124,13 +124,15 @@ func (d databaseDump) describeChangesTo(after databaseDump, except []string) (li
 	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b documentKey) int {
 		return cmp.Or(cmp.Compare(a.collection, b.collection), cmp.Compare(a.id, b.id))
 	}) {
-		old, current := d[key], after[key]
+		old := d[key]
+		current := after[key]
 		if line := formatInsertOrDelete(key, old, current); line != "" && !isIgnoredField(key.collection, except) {
 			lines = append(lines, line)
 			continue
 		}
 		for _, field := range old.differingPaths(current) {
-			name, gone := key.collection+"."+field, current[field] == ""
+			name := key.collection + "." + field
+			gone := current[field] == ""
 			if !(gone && strings.HasPrefix(field, pendingEntryPathPrefix)) && !isIgnoredField(name, except) {
 				lines = append(lines, fmt.Sprintf("%s of %s: %s -> %s", name, key.id, old.valueOrAbsent(field), current.valueOrAbsent(field)))
 			}

@@ -34,7 +34,8 @@ const maxWritesToInjectFaultsAt = 10
 func (s *faultScenario) killWorkerAfterEachWrite() {
 	// Cleanups run in reverse order, so this wait begins after the workers' clients are disconnected.
 	s.t.Cleanup(s.killedWorkers.Wait)
-	for n, more := 1, true; more && n <= maxWritesToInjectFaultsAt; n++ {
+	more := true
+	for n := 1; more && n <= maxWritesToInjectFaultsAt; n++ {
 		s.useNewDatabase()
 		more = false
 		for event := range s.faultFreeStates {
@@ -52,7 +53,8 @@ func (s *faultScenario) killWorkerAfterEachWrite() {
 func (s *faultScenario) tryKillWorkerAfterNthWrite(n, event int) bool {
 	w := s.newWorker()
 	ctx, cancel := context.WithCancel(s.t.Context())
-	died, returned := make(chan struct{}), make(chan struct{})
+	died := make(chan struct{})
+	returned := make(chan struct{})
 	w.faultProxy.dropReplies(func(i int) bool {
 		if i == n {
 			w.faultProxy.disconnectAll()
@@ -77,7 +79,8 @@ func (s *faultScenario) tryKillWorkerAfterNthWrite(n, event int) bool {
 // dropReplyToEachWrite runs the workflow repeatedly. In trial n, the server's reply to the n-th write of each
 // event is dropped. If the engine returns an error, the event is redelivered.
 func (s *faultScenario) dropReplyToEachWrite() {
-	for n, more := 1, true; more && n <= maxWritesToInjectFaultsAt; n++ {
+	more := true
+	for n := 1; more && n <= maxWritesToInjectFaultsAt; n++ {
 		s.useNewDatabase()
 		w := s.newWorker()
 		var lost atomic.Bool

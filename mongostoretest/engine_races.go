@@ -13,7 +13,8 @@ import (
 func (s *faultScenario) deliverDuplicateEventsConcurrently() {
 	s.useNewDatabase()
 	for event := range s.faultFreeStates {
-		one, two := s.newWorker(), s.newWorker()
+		one := s.newWorker()
+		two := s.newWorker()
 		s.deliverConcurrently(one, event, two, event)
 		s.requireFaultFreeState(one, event, "two workers received %s concurrently", one.eventName(event))
 	}
@@ -38,7 +39,8 @@ func (s *faultScenario) deliverConsecutiveSignalsConcurrently() {
 // returns two workers that use the new database.
 func (s *faultScenario) replayEventsBefore(event int) (workerA, workerB engineWorker) {
 	s.useNewDatabase()
-	workerA, workerB = s.newWorker(), s.newWorker()
+	workerA = s.newWorker()
+	workerB = s.newWorker()
 	for before := range event {
 		s.mustDeliver(workerA, before)
 	}

@@ -40,7 +40,8 @@ func ExampleClock_RunFor() {
 			fmt.Println(timer.Path, "fires at", clock.Now())
 			var order struct{ mongostore.Header }
 			_, err := store.Update(ctx, timer.ExecutionID, &order, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
-				order.Status, ch.Acks = "CANCELLED", []mongostore.Entry{timer}
+				order.Status = "CANCELLED"
+				ch.Acks = []mongostore.Entry{timer}
 				return nil
 			})
 			return err
@@ -113,7 +114,8 @@ func ExampleClock_RunUntilIdle() {
 	attempts := 0
 	relay, err := store.NewRelay(mongostore.Handlers{
 		Outbox: func(context.Context, mongostore.OutboxEntry) error {
-			if attempts++; attempts < 3 {
+			attempts++
+			if attempts < 3 {
 				return errors.New("the mail server is down")
 			}
 			return nil

@@ -63,7 +63,8 @@ func (f fieldValues) valueOrAbsent(path string) string { return cmp.Or(f[path], 
 
 // formatDiff returns one line per differing field, such as "balance: got 500, want 750".
 func formatDiff(got, want any) string {
-	gotFields, wantFields := fieldValues{}, fieldValues{}
+	gotFields := fieldValues{}
+	wantFields := fieldValues{}
 	gotFields.addScalarsByFieldPath("", parseJSON([]byte(jsonOrErrorText(got))))
 	wantFields.addScalarsByFieldPath("", parseJSON([]byte(jsonOrErrorText(want))))
 	var lines []string

@@ -74,7 +74,8 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 		}
 	}
 	limited := sync.OnceValues(func() ([]limitedQueue, error) { return limitedQueuesOf(ctx, relays) }) // first called after a drain
-	for advances, maxAdvances, idleDrains := 0, 0, 0; ; {
+	var advances, maxAdvances, idleDrains int
+	for {
 		delivered, err := drainRelays(ctx, relays)
 		var queues []limitedQueue
 		if err == nil {
@@ -99,7 +100,8 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 		case delivered == 0 && pendingWorkShowsHandlerGoexit(tb, relays):
 			failAndListPendingWork(tb, relays, "a handler called t.Fatal or runtime.Goexit")
 		case !next.After(c.Now()) && delivered == 0:
-			if idleDrains++; len(queues) > 0 && idleDrains < maxIdleDrainsWithLimits {
+			idleDrains++
+			if len(queues) > 0 && idleDrains < maxIdleDrainsWithLimits {
 				continue
 			}
 			failAndListPendingWork(tb, relays, "entries are due, but no relay delivers them")
@@ -107,7 +109,8 @@ func (c *Clock) runUntil(tb testing.TB, end time.Time, relays []Relay) {
 			failAndListPendingWork(tb, relays, fmt.Sprintf("relays are not idle after %d clock advances (clock at %s); if the work never ends, use RunFor", advances, formatTime(c.Now())))
 		}
 		c.advanceTo(next)
-		advances, idleDrains = advances+1, 0
+		advances++
+		idleDrains = 0
 	}
 }
 
@@ -148,7 +151,8 @@ func (c *Clock) advanceTo(t time.Time) {
 // drainRelays drains the relays in turn until none has due work. A delivery by one relay can create work for the others, so all the others
 // are drained again after it.
 func drainRelays(ctx context.Context, relays []Relay) (delivered int, _ error) {
-	for turn, drained := 0, 0; drained < len(relays); turn++ {
+	drained := 0
+	for turn := 0; drained < len(relays); turn++ {
 		relay := relays[turn%len(relays)]
 		if bus, ok := adminStoreOf(relay).(*admin.Deliveries); ok {
 			relay = bus
@@ -157,7 +161,9 @@ func drainRelays(ctx context.Context, relays []Relay) (delivered int, _ error) {
 		if err != nil {
 			return delivered, err
 		}
-		if delivered, drained = delivered+n, drained+1; n > 0 {
+		delivered += n
+		drained++
+		if n > 0 {
 			drained = 1
 		}
 	}

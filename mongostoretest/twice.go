@@ -38,7 +38,8 @@ func Twice(tb testing.TB, store *mongostore.Store, h mongostore.Handlers, except
 			return deliver(ctx, e)
 		}
 	}
-	h.Spawn, h.Timer = wrapToDeliverTwice(r, store, h.Spawn, spawnIdempotencyAdvice), wrapToDeliverTwice(r, store, h.Timer, entryIdempotencyAdvice)
+	h.Spawn = wrapToDeliverTwice(r, store, h.Spawn, spawnIdempotencyAdvice)
+	h.Timer = wrapToDeliverTwice(r, store, h.Timer, entryIdempotencyAdvice)
 	return h
 }
 
@@ -108,7 +109,8 @@ func (d handlerCall) redeliver(ctx context.Context) (err error) {
 
 // reportFailure fails the test. Only the first few failures are printed.
 func (r *idempotencyChecker) reportFailure(call handlerCall, problem string) {
-	if r.failureCount++; r.failureCount <= maxItemsInFailureOutput {
+	r.failureCount++
+	if r.failureCount <= maxItemsInFailureOutput {
 		r.tb.Errorf("mongostoretest: %s was delivered twice, and the second delivery %s\n%s", call.entryLabel, problem, call.failureAdvice)
 	}
 }

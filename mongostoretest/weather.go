@@ -135,7 +135,8 @@ func (w *Weather) disconnectAll() {
 func (w *Weather) Clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.shouldDropReply, w.replyDelay = nil, 0
+	w.shouldDropReply = nil
+	w.replyDelay = 0
 	w.proxy.Refuse(false)
 }
 
@@ -144,7 +145,8 @@ func (w *Weather) Clear() {
 func (w *Weather) dropReplies(shouldDrop func(n int) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.shouldDropReply, w.answeredWriteCount = shouldDrop, 0
+	w.shouldDropReply = shouldDrop
+	w.answeredWriteCount = 0
 }
 
 func (w *Weather) expectDroppedReplyBeforeTestEnds() {

@@ -75,7 +75,8 @@ var repairActions = map[string]bool{"rewind run": true, "resolve step": true}
 type permissions struct{ Actions, Control, Permanent, Repairs bool }
 
 func (m *monitor) permissions() permissions {
-	o, on := m.opts, m.opts.Actions
+	o := m.opts
+	on := m.opts.Actions
 	return permissions{on, on && o.ControlActions, on && o.PermanentActions, on && o.RepairActions && m.runs != nil}
 }
 
@@ -160,7 +161,8 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 			redirect(w, "?"+req.query.Encode())
 			return nil
 		}
-		if failure = toPageError(err); !repairActions[name] { // after a failed repair, show its form again with the operator's input
+		failure = toPageError(err)
+		if !repairActions[name] { // after a failed repair, show its form again with the operator's input
 			return failure
 		}
 	}
@@ -168,10 +170,12 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 	if err != nil {
 		return err
 	}
-	data.Action, data.BackURL = name, "?"+req.query.Encode()
+	data.Action = name
+	data.BackURL = "?" + req.query.Encode()
 	page := loadedPage{title: data.Question, templateData: data}
 	if problem := cmp.Or(failure, data.Problem); problem != nil {
-		data.Problem, page.httpStatus = problem.inWordsOf(m), problem.Code
+		data.Problem = problem.inWordsOf(m)
+		page.httpStatus = problem.Code
 	}
 	m.renderPage(w, req, "confirm", page)
 	return nil

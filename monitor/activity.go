@@ -60,7 +60,8 @@ func (m *monitor) readDeliveriesInProgress(r *pageRequest, data *inProgressPage,
 		return err
 	}
 	claimed, complete, err := m.outboxStore.InProgress(r.ctx, limit)
-	data.Deliveries, data.MoreDeliveries = r.newDeliveryRows(claimed), !complete
+	data.Deliveries = r.newDeliveryRows(claimed)
+	data.MoreDeliveries = !complete
 	return err
 }
 

@@ -24,7 +24,8 @@ func (m *monitor) readBlockedDescendants(r *pageRequest, id string) (b blockedDe
 	found, complete, err := m.executionStore.BlockedDescendants(r.ctx, id, rowsPerOverviewTable)
 	for _, d := range found {
 		row := blockedRow{runLink: runLink{Run: d.Summary.ID, URL: pageURL("execution", "id", d.Summary.ID)}}
-		if row.Problem, row.Error = describeBlockage(d); d.Summary.ParentID != id {
+		row.Problem, row.Error = describeBlockage(d)
+		if d.Summary.ParentID != id {
 			row.Parent = runLink{Run: d.Summary.ParentID, URL: pageURL("execution", "id", d.Summary.ParentID)}
 		}
 		b.Rows = append(b.Rows, row)
@@ -89,11 +90,14 @@ func describeBlockage(d *mongostore.Inspection) (problem, cause string) {
 	why := admin.BlockageOf(d)
 	switch {
 	case why.Dead != nil:
-		problem, cause = "has a dead letter", why.Dead.Cause
+		problem = "has a dead letter"
+		cause = why.Dead.Cause
 	case why.Stuck != nil:
-		problem, cause = "is stuck", causeOfStuck(*why.Stuck)
+		problem = "is stuck"
+		cause = causeOfStuck(*why.Stuck)
 	case why.IsRetrying:
-		problem, cause = "is retrying", why.RetryError
+		problem = "is retrying"
+		cause = why.RetryError
 	default:
 		return "is paused", ""
 	}

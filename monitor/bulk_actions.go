@@ -115,15 +115,18 @@ func decodeBulkTargets(values []string) (map[int][]bulkTarget, error) {
 	if len(values) == 0 || len(values) > maxBulkRuns {
 		return nil, invalidFormError(fmt.Sprintf(`The field "entry" must name 1 to %s runs.`, groupDigits(maxBulkRuns)))
 	}
-	byDepth, seen := map[int][]bulkTarget{}, map[string]bool{}
+	byDepth := map[int][]bulkTarget{}
+	seen := map[string]bool{}
 	for _, value := range values {
 		var t bulkTarget
 		_, err := fmt.Sscanf(value, "%d %d %s %s", &t.depth, &t.startedAt, &t.generation, &t.id)
 		id, idErr := base64.RawURLEncoding.DecodeString(t.id)
-		if t.id = string(id); err != nil || idErr != nil || seen[t.id] {
+		t.id = string(id)
+		if err != nil || idErr != nil || seen[t.id] {
 			return nil, invalidFormError(`The field "entry" must come from a preview.`)
 		}
-		byDepth[t.depth], seen[t.id] = append(byDepth[t.depth], t), true
+		byDepth[t.depth] = append(byDepth[t.depth], t)
+		seen[t.id] = true
 	}
 	return byDepth, nil
 }
@@ -162,7 +165,8 @@ func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, actio
 	// Change parents before their children. If a child were cancelled first, its parent could fail with the child's error, or start another
 	// child, before the parent's own cancellation arrived.
 	for _, depth := range slices.Sorted(maps.Keys(byDepth)) {
-		targets, first := byDepth[depth], len(results)
+		targets := byDepth[depth]
+		first := len(results)
 		for _, t := range targets {
 			results = append(results, runResult{ID: t.id})
 		}
@@ -182,13 +186,15 @@ func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, result
 			}
 		}
 	}
-	p.Problems, p.HasMoreProblems = p.Problems[:min(len(p.Problems), rowsPerPage)], len(p.Problems) > rowsPerPage
+	p.HasMoreProblems = len(p.Problems) > rowsPerPage
+	p.Problems = p.Problems[:min(len(p.Problems), rowsPerPage)]
 	if next := r.form.Get("next"); next != "" {
 		p.NextURL = action.previewURL(f, next)
 	}
 	switch err := firstActionError(results); {
 	case err != nil:
-		page.title, page.httpStatus = "The action is incomplete", toPageError(err).Code
+		page.title = "The action is incomplete"
+		page.httpStatus = toPageError(err).Code
 		p.AgainURL = action.previewURL(f, r.query.Get("after"))
 	case p.Counts.hasChanges() && action.Cancels:
 		page.title = "Cancellation requested"

@@ -77,7 +77,9 @@ func (c runOutcomeCounts) hasChanges() bool {
 func (c runOutcomeCounts) Sentences() (all []string) {
 	for i := range c {
 		outcome := (i + 1) % len(c)
-		if n, text := c[outcome], runOutcomeTexts[outcome]; n > 0 {
+		n := c[outcome]
+		text := runOutcomeTexts[outcome]
+		if n > 0 {
 			all = append(all, pluralize(n, text.one, text.many)+".")
 		}
 	}

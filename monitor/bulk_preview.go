@@ -97,7 +97,8 @@ func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter run
 		var ids []string
 		for _, run := range page.Rows {
 			if !seen[run.ID] && (run.Err != nil || p.Action.appliesTo(run) && !run.IsSchedule()) {
-				ids, seen[run.ID] = append(ids, run.ID), true
+				ids = append(ids, run.ID)
+				seen[run.ID] = true
 			}
 		}
 		found, err := m.runs.queries.FindTargets(r.ctx, ids)
@@ -115,7 +116,8 @@ func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter run
 				targets = append(targets, t)
 			}
 		}
-		if p.Next = page.Next; p.Next == "" || len(targets) == maxBulkRuns {
+		p.Next = page.Next
+		if p.Next == "" || len(targets) == maxBulkRuns {
 			break
 		}
 	}
@@ -124,13 +126,16 @@ func (m *monitor) findBulkTargets(r *pageRequest, p *bulkPreviewPage, filter run
 
 func (p *bulkPreviewPage) setTargets(r *pageRequest, targets []runquery.Target, f executionFilter) {
 	p.Button = p.Action.Label + " " + pluralize(len(targets), "run", "runs")
-	if p.Question = p.Button + "?"; len(targets) == 0 {
+	p.Question = p.Button + "?"
+	if len(targets) == 0 {
 		p.Question = "No runs to " + p.Action.Verb
 	}
-	byWorkflow, parents := map[string]int{}, map[string]string{}
+	byWorkflow := map[string]int{}
+	parents := map[string]string{}
 	for _, t := range targets {
 		byWorkflow[t.DefinitionID]++
-		if parents[t.ID] = ""; t.ParentID != "" && t.Kind != runquery.KindTop {
+		parents[t.ID] = ""
+		if t.ParentID != "" && t.Kind != runquery.KindTop {
 			parents[t.ID] = t.ParentID
 			p.Children++
 		}

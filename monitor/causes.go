@@ -99,7 +99,8 @@ func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positio
 			continue
 		}
 		if f.isGroup && l.groupOf(item) == f.text || !f.isGroup && l.matches(item, f.text) {
-			matching, positions = append(matching, item), append(positions, i)
+			matching = append(matching, item)
+			positions = append(positions, i)
 		}
 	}
 	return matching, positions

@@ -11,7 +11,8 @@ const maxConcurrentCalls = 6
 // callConcurrently calls f for each index below n, and returns the error of each call. It turns a panic into an error. net/http recovers
 // panics only in the handler's own goroutine, so a panic here would crash the application.
 func callConcurrently(n int, f func(i int) error) []error {
-	errs, slots := make([]error, n), make(chan struct{}, maxConcurrentCalls)
+	errs := make([]error, n)
+	slots := make(chan struct{}, maxConcurrentCalls)
 	var wg sync.WaitGroup
 	for i := range n {
 		slots <- struct{}{}

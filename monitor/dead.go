@@ -69,7 +69,8 @@ func deadLettersFittingInForm(letters []mongostore.DeadLetter) []mongostore.Dead
 	size := len("do=requeue&all=yes")
 	for i, l := range letters {
 		// The form may send each row twice: as a hidden input and as a checkbox.
-		if size += 2 * (len("&entry=") + len(encodeEntryIdentityForForm(l.Entry))); i > 0 && size > maxFormBytes {
+		size += 2 * (len("&entry=") + len(encodeEntryIdentityForForm(l.Entry)))
+		if i > 0 && size > maxFormBytes {
 			return letters[:i]
 		}
 	}

@@ -62,7 +62,8 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 	}
 	read := func(cursor string, limit int) ([]outbox.Delivery, string, error) {
 		opts := data.Filter
-		opts.Cursor, opts.Limit = cursor, limit
+		opts.Cursor = cursor
+		opts.Limit = limit
 		return admin.UnpackPage(m.outboxStore.Rows(r.ctx, opts))
 	}
 	var items []outbox.Delivery
@@ -106,7 +107,8 @@ func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) 
 	}{{"handler", &f.Handler}, {"key", &f.Key}, {"type", &f.Type}} {
 		readings := readingsOf(r.query.Get(field.param))
 		*field.value, _, err = firstMatching(readings, func(reading string) (bool, error) {
-			if *field.value = reading; reading == "" || len(readings) == 1 {
+			*field.value = reading
+			if reading == "" || len(readings) == 1 {
 				return true, nil
 			}
 			found, err := m.outboxStore.HasMatch(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type})
@@ -131,7 +133,8 @@ func (m *monitor) hintAtHandler(r *pageRequest, data *deliveriesPage) error {
 		return err
 	}
 	corrected := *data
-	if corrected.Filter.Handler = findIgnoringCase(known, r.query.Get("handler")); corrected.Filter.Handler != "" {
+	corrected.Filter.Handler = findIgnoringCase(known, r.query.Get("handler"))
+	if corrected.Filter.Handler != "" {
 		text := fmt.Sprintf("No delivery has the handler “%s”.", escapeAndTruncateLine(data.Filter.Handler))
 		data.Hints = []filterHint{{text, corrected.Filter.Handler, corrected.WithStatus(data.Filter.Status)}}
 	}

@@ -28,14 +28,20 @@ func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
 	row.CancelsChildren = admin.CancelsChildren(e)
 	switch e := e.(type) {
 	case mongostore.OutboxEntry:
-		row.Kind, row.Target, row.Preview = "event", e.TargetID, m.previewPayload(r, Emitted, e.ExecutionID, e.Event)
+		row.Kind = "event"
+		row.Target = e.TargetID
+		row.Preview = m.previewPayload(r, Emitted, e.ExecutionID, e.Event)
 	case mongostore.SpawnEntry:
-		row.Kind, row.Target, row.Path = "child", e.ChildID, e.RootPath
+		row.Kind = "child"
+		row.Target = e.ChildID
+		row.Path = e.RootPath
 		if e.Input != nil { // the stored input may be damaged
 			row.Preview = m.previewPayload(r, Input, e.ParentID, toExtendedJSON(e.Input))
 		}
 	case mongostore.Timer:
-		row.Kind, row.Path, row.FireAt = "timer", e.Path, r.newTimeView(e.FireAt)
+		row.Kind = "timer"
+		row.Path = e.Path
+		row.FireAt = r.newTimeView(e.FireAt)
 	}
 	return row
 }

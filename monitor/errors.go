@@ -56,7 +56,8 @@ const (
 func (p pageError) inWordsOf(m *monitor) *pageError {
 	switch {
 	case p.Title == notFoundTitle && m.runs != nil:
-		p.Title, p.Text = "Run not found", "No run of this queue has this ID. It may be in another queue, or may have been deleted."
+		p.Title = "Run not found"
+		p.Text = "No run of this queue has this ID. It may be in another queue, or may have been deleted."
 		p.Detail = ""
 	case p.Title == damagedTitle && m.runs != nil:
 		p.Text = "Repair the run first, on its page or with " + m.suggestCommand("repair", "ID") + "."

@@ -83,7 +83,8 @@ func (m *monitor) loadExecution(r *pageRequest) (loadedPage, error) {
 	if err != nil {
 		return loadedPage{}, err
 	}
-	data.Children, data.MoreChildren = r.newExecutionRows(children.Items, executionFilter{}), children.Next != ""
+	data.Children = r.newExecutionRows(children.Items, executionFilter{})
+	data.MoreChildren = children.Next != ""
 	if len(children.Items) > 0 {
 		data.Descendants, err = m.readBlockedDescendants(r, id)
 	}
@@ -150,7 +151,8 @@ func (m *monitor) newExecutionWaitReason(r *pageRequest, inspection *mongostore.
 	case len(inspection.Outbox) > 0:
 		w.Kind = "event"
 	case len(inspection.Timers) > 0:
-		w.Kind, w.Timer = "timer", r.newTimeView(inspection.Timers[0].FireAt)
+		w.Kind = "timer"
+		w.Timer = r.newTimeView(inspection.Timers[0].FireAt)
 	}
 	return w
 }

@@ -52,7 +52,8 @@ func (m *monitor) deadLetterEntry(ctx context.Context, e mongostore.Entry) (wasP
 	}
 	lastError := ""
 	if s := stored.Stuck; s != nil && s.Entry.EntryID() == e.EntryID() {
-		lastError, e = s.LastError, withAttempt(e, s.Attempts)
+		lastError = s.LastError
+		e = withAttempt(e, s.Attempts)
 	}
 	return true, m.executionStore.Bury(ctx, e, admin.ManualCause(givenUp, lastError))
 }
@@ -193,7 +194,8 @@ func (m *monitor) repairExecution(r *pageRequest, selected []string) (string, er
 	fields, err := m.executionStore.Repair(r.ctx, id)
 	var tickets runquery.TicketRepair
 	if err == nil && m.runs != nil && m.runs.err == nil {
-		if tickets, err = m.runs.queries.RestoreTickets(r.ctx, runquery.ControlOf(m.runs.engine), id, len(fields) > 0); tickets.Commits {
+		tickets, err = m.runs.queries.RestoreTickets(r.ctx, runquery.ControlOf(m.runs.engine), id, len(fields) > 0)
+		if tickets.Commits {
 			fields = append(fields, "tickets")
 		}
 	}

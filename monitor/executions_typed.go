@@ -35,7 +35,8 @@ func (m *monitor) interpretExecutionFilter(r *pageRequest) (executionFilter, []f
 		if err != nil {
 			return in.filter, nil, err
 		}
-		in.filter.Period, in.typedDefinition = period, cmp.Or(in.typedDefinition, r.query.Get("workflow"))
+		in.filter.Period = period
+		in.typedDefinition = cmp.Or(in.typedDefinition, r.query.Get("workflow"))
 	}
 	// Set Definition before interpretDefinition runs. Otherwise the links in the hints about statuses would lose this filter.
 	in.filter.Definition = unescapeFilterValue(in.typedDefinition)
@@ -85,7 +86,8 @@ func (in *filterInterpreter) interpretIDs() (err error) {
 		return err
 	}
 	var found bool
-	if in.filter.Prefix, found, err = in.interpretText("prefix", in.r.query.Get("prefix")); !found {
+	in.filter.Prefix, found, err = in.interpretText("prefix", in.r.query.Get("prefix"))
+	if !found {
 		in.hint("No execution's ID starts with “%s”. IDs are case-sensitive.", in.filter.Prefix)
 	}
 	return err
@@ -115,7 +117,8 @@ func (in *filterInterpreter) interpretDefinition() (err error) {
 	known, err := admin.NamesOf(in.m.executionStore.Definitions(in.r.ctx, admin.MaxHintNames))
 	hint := in.hint("No execution has the definition “%s”.", in.filter.Definition)
 	if name := findIgnoringCase(known, typed); name != "" {
-		hint.Suggestion, hint.URL = name, in.filter.With("definition", name)
+		hint.Suggestion = name
+		hint.URL = in.filter.With("definition", name)
 	} else if strings.Contains(typed, ",") {
 		hint.Text += in.inOwnTerms(" The filter takes one definition.")
 	}
@@ -137,7 +140,8 @@ func (in *filterInterpreter) interpretStatuses() error {
 			if status, found, err = in.interpretText("status", typed); err != nil {
 				return err
 			}
-			if statuses = append(statuses, status); !found {
+			statuses = append(statuses, status)
+			if !found {
 				unknown = append(unknown, status)
 			}
 		}
@@ -155,7 +159,8 @@ func (in *filterInterpreter) interpretStatuses() error {
 		if name := findIgnoringCase(known, status); name != "" {
 			corrected := in.filter
 			corrected.Statuses = sortedSet(append(slices.DeleteFunc(slices.Clone(statuses), func(s string) bool { return s == status }), name))
-			hint.Suggestion, hint.URL = name, corrected.listingURL()
+			hint.Suggestion = name
+			hint.URL = corrected.listingURL()
 		}
 	}
 	return err

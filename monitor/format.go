@@ -50,7 +50,8 @@ func escapeAndTruncateLine(s string) string { return escapeAndTruncate(s, maxLin
 
 func escapeAndTruncate(s string, maxRunes int) string {
 	var b strings.Builder
-	for i, n := 0, 0; i < len(s); n++ {
+	i := 0
+	for n := 0; i < len(s); n++ {
 		if n == maxRunes {
 			return b.String() + "…"
 		}
@@ -187,7 +188,8 @@ func formatDuration(d time.Duration) string {
 		if d < unit.length {
 			continue
 		}
-		text, next := pluralize(int(d/unit.length), unit.one, unit.many), units[i+1]
+		text := pluralize(int(d/unit.length), unit.one, unit.many)
+		next := units[i+1]
 		if rest := int(d % unit.length / next.length); rest > 0 {
 			text += " " + pluralize(rest, next.one, next.many)
 		}

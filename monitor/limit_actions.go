@@ -29,7 +29,8 @@ func newQuotaForm(report *limits.Report, key string) quotaForm {
 		f.Concurrency = strconv.Itoa(q.Concurrency)
 	}
 	if q.Rate != 0 {
-		f.Rate, f.Per = strconv.Itoa(q.Rate), formatPeriod(q.Per)
+		f.Rate = strconv.Itoa(q.Rate)
+		f.Per = formatPeriod(q.Per)
 	}
 	return f
 }
@@ -144,15 +145,19 @@ func (m *monitor) describeQuotaChange(r *pageRequest, selected []string) (*confi
 	}
 	const change = "The quota changes from “%s” to “%s” for all engines. Runs and steps keep the slots that they have."
 	_, isOverridden := c.report.Overrides[c.key]
-	switch current := c.report.QuotaInEffect(c.key); {
+	current := c.report.QuotaInEffect(c.key)
+	switch {
 	case c.quota != nil:
-		page.Question, page.Button = "Override "+subject+"?", "Override"
+		page.Question = "Override " + subject + "?"
+		page.Button = "Override"
 		page.Consequence = fmt.Sprintf(change, formatQuota(current), formatQuota(*c.quota)) + " The override outlasts deploys."
 	case isOverridden:
-		page.Question, page.Button = "Remove the override of "+subject+"?", "Remove the override"
+		page.Question = "Remove the override of " + subject + "?"
+		page.Button = "Remove the override"
 		page.Consequence = fmt.Sprintf(change, formatQuota(current), formatQuota(c.report.DeclaredQuota(c.key)))
 	default:
-		page.Question, page.Consequence = "Nothing to remove", "There is no override of "+subject+"."
+		page.Question = "Nothing to remove"
+		page.Consequence = "There is no override of " + subject + "."
 	}
 	return page, nil
 }

@@ -86,7 +86,8 @@ func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	if report.Declared != nil {
-		data.DeclaredTotal, data.TotalForm = formatQuota(report.Declared.Total), newQuotaForm(report, "")
+		data.DeclaredTotal = formatQuota(report.Declared.Total)
+		data.TotalForm = newQuotaForm(report, "")
 		if err := data.setKeyForm(r.query.Get("key")); err != nil {
 			return loadedPage{}, err
 		}
@@ -165,7 +166,8 @@ func (r *pageRequest) newUseRow(report *limits.Report, use limits.Use) useRow {
 
 // setKeyRows shows one page of keys. The query parameter "after" is the number of keys to skip.
 func (p *limitPage) setKeyRows(r *pageRequest) error {
-	all, skipped := p.Report.Keys, 0
+	all := p.Report.Keys
+	skipped := 0
 	if after := r.query.Get("after"); after != "" {
 		n, err := strconv.Atoi(after)
 		if err != nil || n < 0 {
@@ -173,11 +175,13 @@ func (p *limitPage) setKeyRows(r *pageRequest) error {
 		}
 		skipped = min(n, len(all))
 	}
-	end, next := min(skipped+rowsPerPage, len(all)), ""
+	end := min(skipped+rowsPerPage, len(all))
+	next := ""
 	for _, k := range all[skipped:end] {
 		row := r.newUseRow(p.Report, k.Use)
 		_, isOverridden := p.Overrides[k.Key]
-		row.Key, row.IsOverridden = k.Key, isOverridden && k.Key != ""
+		row.Key = k.Key
+		row.IsOverridden = isOverridden && k.Key != ""
 		p.Keys = append(p.Keys, row)
 	}
 	if end < len(all) {
@@ -207,7 +211,8 @@ func (p *limitPage) setKeyForm(typed string) error {
 	if !isKnown {
 		hint := filterHint{Text: fmt.Sprintf("No use of the key “%s” was found. Keys are case-sensitive.", escapeAndTruncateLine(key))}
 		if similar := findIgnoringCase(known, typed); similar != "" {
-			hint.Suggestion, hint.URL = similar, limitURL(p.Name, "key", escapeFilterValue(similar))
+			hint.Suggestion = similar
+			hint.URL = limitURL(p.Name, "key", escapeFilterValue(similar))
 		}
 		p.Hints = []filterHint{hint}
 	}

@@ -13,7 +13,8 @@ type navTab struct {
 }
 
 func (m *monitor) navTabs(current string) (tabs []navTab) {
-	hasExecutions, listName := m.executionStore != nil, "Executions"
+	hasExecutions := m.executionStore != nil
+	listName := "Executions"
 	if m.runs != nil {
 		listName = "Runs"
 	}
@@ -84,7 +85,8 @@ func (s *site) newPartSwitcher(current *monitor) *partSwitcher {
 			w.Fixed = append(w.Fixed, link)
 			continue
 		}
-		if w.Queues = append(w.Queues, link); link.Current {
+		w.Queues = append(w.Queues, link)
+		if link.Current {
 			w.CurrentQueue = link.Name
 		}
 	}

@@ -55,7 +55,8 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 			}
 		}
 	}
-	if m.readOutboxFindings(r, data); data.OutboxError != nil {
+	m.readOutboxFindings(r, data)
+	if data.OutboxError != nil {
 		page.httpStatus = data.OutboxError.Code
 	}
 	if m.runs != nil {
@@ -87,9 +88,12 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 	if err != nil {
 		return err
 	}
-	noun, overdueCause, stuckCause := "execution", "no running relay serves its definition", ""
+	noun := "execution"
+	overdueCause := "no running relay serves its definition"
+	stuckCause := ""
 	if m.runs != nil {
-		noun, overdueCause = "run", "no engine is running"
+		noun = "run"
+		overdueCause = "no engine is running"
 		m.readRunFindings(r, data)
 		isFailing := idSetOf(data.failing)
 		stuck = slices.DeleteFunc(stuck, func(s mongostore.Stuck) bool { return isFailing[admin.ExecutionIDOf(s.Entry)] })
@@ -101,13 +105,15 @@ func (m *monitor) readExecutionFindings(r *pageRequest, data *overviewPage) erro
 	default:
 		stuckCause = "Longest: " + firstLine(causeOfStuck(stuck[0]))
 	}
-	data.stuck, data.stuckCount = stuck[:min(len(stuck), rowsPerOverviewTable)], countWithRest(stuck, next)
+	data.stuck = stuck[:min(len(stuck), rowsPerOverviewTable)]
+	data.stuckCount = countWithRest(stuck, next)
 	data.Findings.addCount(urgencyFailing, data.stuckCount, noun+" is stuck", noun+"s are stuck", pageURL("stuck"), stuckCause)
 	if data.Stats, data.StatsComplete, err = m.executionStore.FirstStats(r.ctx, maxDisplayedCount); err != nil {
 		return err
 	}
 	data.Oldest = r.newTimeView(data.Stats.OldestDue)
-	if data.Overdue = data.Oldest.IsOverdue(); data.Overdue {
+	data.Overdue = data.Oldest.IsOverdue()
+	if data.Overdue {
 		data.Findings.add(urgencyOverdue, "Work is overdue", "", "The oldest work became due "+data.Oldest.Relative()+". Either "+overdueCause+
 			", or there are too few workers. Run "+m.suggestCommand("doctor")+" for the cause.")
 	}
@@ -123,7 +129,8 @@ func (m *monitor) readExecutionTables(r *pageRequest, data *overviewPage) (err e
 	if err := m.executionStore.AddStuckPayloads(r.ctx, data.stuck); err != nil {
 		return err
 	}
-	if data.Stuck.Rows = m.newStuckRows(r, data.stuck); m.runs == nil {
+	data.Stuck.Rows = m.newStuckRows(r, data.stuck)
+	if m.runs == nil {
 		data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, maxDisplayedCount+1)
 	}
 	return err
@@ -150,7 +157,8 @@ func (m *monitor) readExecutionActivity(r *pageRequest, data *overviewPage) erro
 	if err != nil {
 		return err
 	}
-	data.Stats.Leased, data.Stats.Paused = max(data.Stats.Leased, int64(leasedCount)), max(data.Stats.Paused, int64(pausedCount))
+	data.Stats.Leased = max(data.Stats.Leased, int64(leasedCount))
+	data.Stats.Paused = max(data.Stats.Paused, int64(pausedCount))
 	if leasedCount > 0 {
 		leased, _, err := m.executionStore.InProgress(r.ctx, rowsPerOverviewTable)
 		if err != nil {

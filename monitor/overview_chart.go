@@ -59,7 +59,8 @@ func newFinishedCharts(now time.Time) *finishedCharts {
 		Hour: finishedChart{Name: "hour", Title: "Last hour", StepName: "5 minutes", step: runquery.FineStep, periodsPerTick: 3},
 		Day:  finishedChart{Name: "day", Title: "Last day", StepName: "hour", step: runquery.CoarseStep, periodsPerTick: 6},
 	}
-	c.GapFrom.requestTime, c.GapUntil.requestTime = now, now
+	c.GapFrom.requestTime = now
+	c.GapUntil.requestTime = now
 	for chart, start := range map[*finishedChart]time.Time{&c.Hour: runquery.HourStart(now), &c.Day: runquery.DayStart(now)} {
 		for ; !start.After(now); start = start.Add(chart.step) {
 			chart.Periods = append(chart.Periods, chartPeriod{start: start})
@@ -139,7 +140,8 @@ type chartSegment struct{ Class, Y, Height string }
 
 // Bars returns one stacked bar for each period. Failed runs are at the bottom, where their heights are easiest to compare.
 func (c finishedChart) Bars() (bars []chartBar) {
-	slot, scale := 100/float64(len(c.Periods)), float64(c.Scale())
+	slot := 100 / float64(len(c.Periods))
+	scale := float64(c.Scale())
 	percent := func(slots float64) string { return fmt.Sprintf("%.2f%%", slots*slot) }
 	for i, p := range c.Periods {
 		bar := chartBar{chartPeriod: p, X: percent(float64(i) + 0.15), Width: percent(0.7), Center: percent(float64(i) + 0.5)}

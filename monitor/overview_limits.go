@@ -19,7 +19,8 @@ func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error
 	// Each list is truncated separately, so that the long waits of many keys cannot push a damaged limit off the page.
 	var ofLimits, waits, notes findingList
 	for _, f := range d.Findings {
-		switch text, url, detail := r.describeLimitFinding(f); {
+		text, url, detail := r.describeLimitFinding(f)
+		switch {
 		case !f.IsProblem:
 			notes.add(urgencyNote, text, url, detail)
 		case f.Kind == limits.LongWait:
@@ -45,7 +46,8 @@ func (m *monitor) readLimitFindings(r *pageRequest, findings *findingList) error
 func quoteName(name string) string { return "“" + escapeAndTruncateLine(name) + "”" }
 
 func (r *pageRequest) describeLimitFinding(f limits.Finding) (text, url, detail string) {
-	limit, url := "limit "+quoteName(f.Report.Name), limitURL(f.Report.Name)
+	limit := "limit " + quoteName(f.Report.Name)
+	url = limitURL(f.Report.Name)
 	if f.Key != "" {
 		url = limitURL(f.Report.Name, "key", escapeFilterValue(f.Key))
 	}

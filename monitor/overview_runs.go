@@ -64,12 +64,14 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 	var strict, others []runquery.Row
 	for _, row := range failing {
 		if row.Difference().Group != "" {
-			strict, c.Blocked = append(strict, row), c.Blocked-1
+			strict = append(strict, row)
+			c.Blocked--
 		} else if row.Failure.IsBlocked() {
 			others = append(others, row)
 		}
 	}
-	atLeast, url := "", pageURL("stuck", "only", onlyBlocked)
+	atLeast := ""
+	url := pageURL("stuck", "only", onlyBlocked)
 	if len(strict) > 0 && c.Failing > maxDisplayedCount { // only the first failing runs were read, so a group may be larger
 		atLeast = "At least "
 	}
@@ -88,11 +90,15 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 func describeMainCause(failing []runquery.Row, isBlocked bool) string {
 	rows := slices.DeleteFunc(slices.Clone(failing), func(row runquery.Row) bool { return row.Failure.IsBlocked() != isBlocked })
 	listing := causeListing[runquery.Row]{causeOf: causeOfFailingRun, groups: map[string]string{}}
-	counts, main, mainCount := map[string]int{}, "", 0
+	counts := map[string]int{}
+	main := ""
+	mainCount := 0
 	for _, row := range rows {
 		group := listing.groupOf(row)
-		if counts[group]++; counts[group] > mainCount {
-			main, mainCount = firstLine(causeOfFailingRun(row)), counts[group]
+		counts[group]++
+		if counts[group] > mainCount {
+			main = firstLine(causeOfFailingRun(row))
+			mainCount = counts[group]
 		}
 	}
 	if len(counts) > 1 {

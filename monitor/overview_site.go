@@ -27,7 +27,8 @@ func (m *monitor) newPartRequest(ctx context.Context) *pageRequest {
 }
 
 func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
-	parts, data := s.parts(), new(siteOverviewPage)
+	parts := s.parts()
+	data := new(siteOverviewPage)
 	summaries := make([]overviewPage, len(parts))
 	errs := callConcurrently(len(parts), func(i int) error { return parts[i].readSummary(r.ctx, &summaries[i]) })
 	page := loadedPage{title: "Overview", templateName: "site", templateData: data}
@@ -43,7 +44,8 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 			page.httpStatus = cmp.Or(page.httpStatus, problem.Code)
 		}
 		for _, f := range summary.Findings {
-			f.Part, f.URL = m.partName(), m.scoped(cmp.Or(f.URL, pageURL("overview")))
+			f.Part = m.partName()
+			f.URL = m.scoped(cmp.Or(f.URL, pageURL("overview")))
 			data.Findings = append(data.Findings, f)
 		}
 		data.Parts = append(data.Parts, m.newPartRow(summary, problem == nil))
@@ -71,9 +73,11 @@ func (m *monitor) readSummary(ctx context.Context, data *overviewPage) (err erro
 }
 
 func (l *findingList) addPartError(m *monitor, p *pageError) {
-	subject, alternative := "The store", " If the application has only queues, it passes nil as the store to monitor.New."
+	subject := "The store"
+	alternative := " If the application has only queues, it passes nil as the store to monitor.New."
 	if m.runs != nil {
-		subject, alternative = "The queue", ""
+		subject = "The queue"
+		alternative = ""
 	}
 	if p.Title == notSetUpTitle {
 		l.add(urgencyUnreadable, subject+" is not set up", "", p.Text+alternative)

@@ -39,7 +39,8 @@ func parseAutoRefresh(query url.Values) (autoRefresh, error) {
 	}
 	seconds, err := strconv.Atoi(typed)
 	if d, durationErr := time.ParseDuration(typed); durationErr == nil && d%time.Second == 0 {
-		seconds, err = int(min(d.Seconds(), maxRefreshSeconds+1)), nil
+		seconds = int(min(d.Seconds(), maxRefreshSeconds+1))
+		err = nil
 	}
 	if err != nil || seconds < minRefreshSeconds || seconds > maxRefreshSeconds {
 		text := fmt.Sprintf(`The parameter "refresh" must be a whole number of seconds from %d to %d, or "off".`, minRefreshSeconds, maxRefreshSeconds)

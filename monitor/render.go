@@ -76,12 +76,18 @@ func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) la
 		permissions: m.permissions(), IsSiteWide: r.isSiteWide || m.isEmpty() && m.site.hasOverview(),
 	}
 	if d.IsSiteWide {
-		d.Switcher, d.Database, d.Search = m.site.newPartSwitcher(nil), databaseNames(m.site.parts()...), r.query.Get("id")
+		d.Switcher = m.site.newPartSwitcher(nil)
+		d.Database = databaseNames(m.site.parts()...)
+		d.Search = r.query.Get("id")
 		return d
 	}
-	d.Switcher, d.Tabs = m.site.newPartSwitcher(m), m.navTabs(pageRoutes[name].navTabName)
-	d.Database, d.Search = m.databaseName(), r.query.Get("prefix")
-	d.Executions, d.Outbox, d.Runs = m.executionStore != nil, m.outboxStore != nil, m.runs != nil
+	d.Switcher = m.site.newPartSwitcher(m)
+	d.Tabs = m.navTabs(pageRoutes[name].navTabName)
+	d.Database = m.databaseName()
+	d.Search = r.query.Get("prefix")
+	d.Executions = m.executionStore != nil
+	d.Outbox = m.outboxStore != nil
+	d.Runs = m.runs != nil
 	return d
 }
 

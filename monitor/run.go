@@ -87,10 +87,13 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 		return m.loadPeriod(r, page, execution)
 	}
 	p := &runPage{executionPage: execution, Parent: m.linkToRun(execution.Stored.Parent.Queue, execution.Summary.ParentID)}
-	page.templateName, page.templateData = "run", p
+	page.templateName = "run"
+	page.templateData = p
 	d, err := m.runs.engine.Describe(r.ctx, p.ID)
 	if errors.Is(err, mongostore.ErrDamaged) || errors.Is(err, mongostore.ErrInvalid) {
-		page.templateName, p.Damage, p.UnrepairablePart = "run_damaged", describeDamage(err), admin.UnrepairablePart(err)
+		page.templateName = "run_damaged"
+		p.Damage = describeDamage(err)
+		p.UnrepairablePart = admin.UnrepairablePart(err)
 	} else if err != nil {
 		return page, err
 	}
@@ -127,8 +130,11 @@ func describeDamage(err error) string {
 
 func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.IsEditableSchedule = runformat.IsCron(p.Summary.ID, p.Summary.DefinitionID, p.Stored.Input)
-	p.IsSchedule, p.tickets, p.SignalKey = isScheduleRun(p.Inspection), ticketsByCall(p.Stored.Tickets), rand.Text()
-	p.Started, p.Duration = r.newTimeView(d.StartedAt), formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
+	p.IsSchedule = isScheduleRun(p.Inspection)
+	p.tickets = ticketsByCall(p.Stored.Tickets)
+	p.SignalKey = rand.Text()
+	p.Started = r.newTimeView(d.StartedAt)
+	p.Duration = formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
 	// IsIdle makes the page warn that work is overdue. Do not warn right after an action ("done" is set): the end of a pause, for example,
 	// releases work that became due long ago, and no engine has had time to claim it.
 	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
@@ -136,7 +142,9 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.Rewound = r.newTimeView(p.Stored.CurrentRewind().At)
 	p.Periods = newPeriodRows(r, d)
 	p.HasChildrenToCancel = admin.HasChildrenToCancel(p.Inspection)
-	if own, parents := p.Stored.Deadline, p.Stored.Parent.Deadline; p.Stored.TimedOut {
+	own := p.Stored.Deadline
+	parents := p.Stored.Parent.Deadline
+	if p.Stored.TimedOut {
 		p.TimedOut = r.newTimeView(slices.MinFunc([]time.Time{cmp.Or(own, parents), cmp.Or(parents, own)}, time.Time.Compare))
 	} else {
 		p.Cancelled = r.newTimeView(p.Stored.CurrentCancellation().At)
@@ -176,13 +184,17 @@ func (p *runPage) Tone() string {
 }
 
 func (m *monitor) setRunValues(p *runPage, d *flow.Description) {
-	run, s := p.executionPage, &p.Stored
-	p.Input, p.Result = m.newRunValueView(run, Input, bytesOf(s.Input)), m.newRunValueView(run, Step, bytesOf(s.Result))
+	run := p.executionPage
+	s := &p.Stored
+	p.Input = m.newRunValueView(run, Input, bytesOf(s.Input))
+	p.Result = m.newRunValueView(run, Step, bytesOf(s.Result))
 	if s.Published != nil {
 		p.Published = m.newRunValueView(run, Step, bytesOf(*s.Published))
 	}
-	p.Stream, p.HidesValues = m.newStreamView(run, m.describedItems(d.Items), true), m.runs.hasCustomCodec
-	p.UnreadSignals, p.RejectedSignals = d.UnreadSignals, d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
+	p.Stream = m.newStreamView(run, m.describedItems(d.Items), true)
+	p.HidesValues = m.runs.hasCustomCodec
+	p.UnreadSignals = d.UnreadSignals
+	p.RejectedSignals = d.RejectedSignals[max(len(d.RejectedSignals)-rowsPerPreviewTable, 0):]
 	// The snapshot keeps a signal that the run has read until the next commit. List its signals only if their number equals the number of
 	// unread signals. Otherwise the page could show a consumed signal as unread.
 	if d.UnreadSignals == len(s.Signals) {
@@ -202,7 +214,8 @@ func (m *monitor) newRunValueView(run *executionPage, kind Kind, data []byte) pa
 // extractCalls separates the workflow's own calls from the pending calls that the engine adds. It sets p.Start and p.Deadline from the
 // calls that stand for StartOptions.At and Timeout, and groups the signals of each Select under the name of that Select.
 func (p *runPage) extractCalls(r *pageRequest, pending []flow.Pending) (calls []flow.Pending, signalsBySelect map[string][]string) {
-	isPending, signalsBySelect := map[string]bool{}, map[string][]string{}
+	isPending := map[string]bool{}
+	signalsBySelect = map[string][]string{}
 	for _, call := range pending {
 		isPending[call.Name] = true
 	}
@@ -224,7 +237,8 @@ func (p *runPage) extractCalls(r *pageRequest, pending []flow.Pending) (calls []
 func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signalsBySelect map[string][]string) {
 	var failing, waiting []pendingCallRow
 	for _, call := range pending {
-		row, signals := p.newPendingCallRow(r, call), signalsBySelect[call.Name]
+		row := p.newPendingCallRow(r, call)
+		signals := signalsBySelect[call.Name]
 		row.Signals = signals[:min(len(signals), rowsPerPreviewTable)]
 		row.MoreSignals = len(signals) - len(row.Signals)
 		switch {
@@ -238,7 +252,8 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signal
 		if row.LimitURL != "" && len(p.LimitCalls) < rowsPerPreviewTable {
 			p.LimitCalls = append(p.LimitCalls, row)
 		}
-		if p.SignalNames = append(p.SignalNames, signals...); row.Type == runformat.SignalKind {
+		p.SignalNames = append(p.SignalNames, signals...)
+		if row.Type == runformat.SignalKind {
 			p.SignalNames = append(p.SignalNames, row.Name)
 		}
 	}

@@ -22,7 +22,8 @@ import (
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		typedName := cmp.Or(r.form.Get("name"), r.form.Get("other")) // the radio button "Another name" submits an empty "name"
-		payload, formKey := admin.TrimInvisible(r.form.Get("payload")), r.form.Get("key")
+		payload := admin.TrimInvisible(r.form.Get("payload"))
+		formKey := r.form.Get("key")
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
 		}

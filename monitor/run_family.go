@@ -107,7 +107,8 @@ func (m *monitor) readFamily(r *pageRequest, id string, childQueues []string) (*
 			f.AbsentQueues = append(f.AbsentQueues, describeQueueName(name))
 		}
 	}
-	for depth, parents := 1, []*relative{f.Root}; len(parents) > 0; depth++ {
+	parents := []*relative{f.Root}
+	for depth := 1; len(parents) > 0; depth++ {
 		if depth > maxFamilyDepth+1 {
 			f.isPartial = true
 			break
@@ -149,7 +150,8 @@ func (f *family) searchQueue(r *pageRequest, queue *monitor, parents []*relative
 		}
 	}
 	if err != nil && queue != f.page {
-		f.UnreadQueues, err = append(f.UnreadQueues, name), nil
+		f.UnreadQueues = append(f.UnreadQueues, name)
+		err = nil
 	}
 	return err
 }
@@ -172,7 +174,9 @@ func (f *family) readChildrenOfEach(r *pageRequest, queue, home *monitor, parent
 		// query would repeat forever, so mark its list of children as incomplete and go on with the second parent.
 		if i <= 0 {
 			p := f.byID[relativeID{home, parents[0]}]
-			p.cutShort, f.isPartial, i = append(p.cutShort, queue), true, 1
+			p.cutShort = append(p.cutShort, queue)
+			f.isPartial = true
+			i = 1
 		}
 		parents = parents[i:]
 	}
@@ -217,7 +221,9 @@ func (f *family) add(r *pageRequest, queue *monitor, parent *relative, row runqu
 		Row: row, runLink: f.page.linkToRun(queue.runs.name, row.ID), queue: queue, parent: parent,
 		Duration: formatRunDuration(row.StartedAt, row.FinishedAt, r.now), IsFailing: row.Failure.IsStuck(r.now),
 	}
-	f.byID[id], f.found, parent.children = child, append(f.found, child), append(parent.children, child)
+	f.byID[id] = child
+	f.found = append(f.found, child)
+	parent.children = append(parent.children, child)
 }
 
 // chooseShown selects the children that the tree shows, in the order of rank. It takes one child from each parent in turn until the tree is
@@ -234,7 +240,8 @@ func (f *family) chooseShown(parents []*relative, depth int) {
 	for i := 0; i < perParent && depth <= maxFamilyDepth; i++ {
 		for _, p := range parents {
 			if i < len(p.children) && f.shownRows < maxFamilyRows {
-				p.children[i].isShown, p.Shown = true, append(p.Shown, p.children[i])
+				p.children[i].isShown = true
+				p.Shown = append(p.Shown, p.children[i])
 				f.shownRows++
 			}
 		}

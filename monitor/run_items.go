@@ -50,7 +50,8 @@ func textOfItem(value []byte) (text, field string, ok bool) {
 	if object, _ := decoded.(map[string]any); len(object) == 1 {
 		for name, member := range object {
 			if slices.Contains(textFields, strings.ToLower(name)) {
-				field, decoded = name, member
+				field = name
+				decoded = member
 			}
 		}
 	}
@@ -81,7 +82,8 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
 	}
 	view := streamView{HidesValues: m.runs.hasCustomCodec, HasEarlier: len(items) > 0 && items[0].Position > run.Stored.Stream.Start+1}
-	latest, isDiscarded := map[int64]*itemRow{}, map[int64]bool{}
+	latest := map[int64]*itemRow{}
+	isDiscarded := map[int64]bool{}
 	for _, item := range items {
 		if item.Discard {
 			isDiscarded[item.Attempt] = true
@@ -98,15 +100,19 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 		row.setValue(formatted, row.isPiece)
 		row.singles = []*itemRow{&single}
 		if previous := latest[item.Attempt]; previous.isContinuedBy(row) {
-			previous.Last, previous.pieces, previous.singles = row.Last, append(previous.pieces, row.pieces...), append(previous.singles, &single)
+			previous.Last = row.Last
+			previous.pieces = append(previous.pieces, row.pieces...)
+			previous.singles = append(previous.singles, &single)
 			continue
 		}
-		view.Rows, latest[item.Attempt] = append(view.Rows, row), row
+		view.Rows = append(view.Rows, row)
+		latest[item.Attempt] = row
 	}
 	for _, row := range view.Rows {
 		if len(row.pieces) > 1 {
 			joined := strings.Join(row.pieces, "")
-			if row.setValue(format(row.joinedItem()), true); !row.IsText || row.pieces[0] != joined {
+			row.setValue(format(row.joinedItem()), true)
+			if !row.IsText || row.pieces[0] != joined {
 				row.singles = nil // the single items would reveal the text that was redacted
 			}
 		}
@@ -127,7 +133,8 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 
 func splitIntoItems(rows []*itemRow) (items []*itemRow) {
 	for _, row := range rows {
-		if items = append(items, row.singles...); row.singles == nil {
+		items = append(items, row.singles...)
+		if row.singles == nil {
 			items = append(items, row)
 		}
 	}
@@ -137,11 +144,14 @@ func splitIntoItems(rows []*itemRow) (items []*itemRow) {
 
 func (row *itemRow) setValue(formatted string, mayBeText bool) {
 	if text, field, ok := textOfItem([]byte(formatted)); ok && mayBeText {
-		row.IsText, row.field, row.pieces = true, field, []string{text}
+		row.IsText = true
+		row.field = field
+		row.pieces = []string{text}
 		return
 	}
 	shown := truncateBytes(formatted, maxShownItemBytes)
-	row.IsText, row.Value = false, payloadView{shown, len(formatted) - len(shown)}
+	row.IsText = false
+	row.Value = payloadView{shown, len(formatted) - len(shown)}
 }
 
 // isContinuedBy reports whether next can be joined to row, which may be nil. Two pieces of text can be joined if both are JSON strings, or

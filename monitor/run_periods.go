@@ -54,12 +54,15 @@ func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executi
 	if i < 0 {
 		return page, errPeriodNotKept
 	}
-	p.Shown, p.EndedPeriod, p.HidesValues = p.Periods[i], r.query.Get("period"), m.runs.hasCustomCodec
+	p.Shown = p.Periods[i]
+	p.EndedPeriod = r.query.Get("period")
+	p.HidesValues = m.runs.hasCustomCodec
 	m.setPeriodInput(p, d)
 	if p.Family, err = m.readFamily(r, p.ID, p.Stored.ChildQueues); err != nil {
 		return page, err
 	}
-	page.templateName, page.templateData = "run_period", p
+	page.templateName = "run_period"
+	page.templateData = p
 	p.Chart, err = m.newStepChart(r, p.runPage, d)
 	return page, err
 }

@@ -39,10 +39,12 @@ func (m *monitor) describeRunRepair(r *pageRequest, selected []string) (*confirm
 		Repair: &runRepairView{args, preview, r.form, runformat.ParseCall(args.Call).Kind == runformat.UndoKind},
 	}
 	if args.Resolves {
-		page.Question, page.Button = "Resolve “"+escapeAndTruncateLine(args.Call)+"”?", "Resolve"
+		page.Question = "Resolve “" + escapeAndTruncateLine(args.Call) + "”?"
+		page.Button = "Resolve"
 	}
 	if err != nil {
-		page.Button, page.Problem = "", explainRepairError(err, "")
+		page.Button = ""
+		page.Problem = explainRepairError(err, "")
 	}
 	return page, nil
 }
@@ -51,7 +53,8 @@ func (m *monitor) describeRunRepair(r *pageRequest, selected []string) (*confirm
 // steps to keep. If the operator has ticked another "Keep" box since the preview, the token does not match, and package flow refuses the
 // repair.
 func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, error) {
-	args, token := parseRunRepair(r.form, selected), r.form.Get("token")
+	args := parseRunRepair(r.form, selected)
+	token := r.form.Get("token")
 	if token == "" || len(selected) != 1 {
 		return "", invalidFormError("The form must come from the preview of one run.")
 	}
@@ -86,7 +89,9 @@ func explainRepairError(err error, advice string) *pageError {
 // p.Stored.Calls. If an action's step or an undo crashes the process on every attempt, it is never stored there, so setResolvable also
 // derives names from d.Actions.
 func (p *runPage) setResolvable(d *flow.Description) {
-	names, nextUndo, hasOutcome := slices.Collect(maps.Keys(p.Stored.Calls)), "", map[string]bool{}
+	names := slices.Collect(maps.Keys(p.Stored.Calls))
+	nextUndo := ""
+	hasOutcome := map[string]bool{}
 	for _, cp := range d.Checkpoints {
 		hasOutcome[cp.Name] = true
 	}

@@ -69,13 +69,15 @@ func (c runCall) isWait() bool {
 // callsInStartOrder returns the calls to draw on a run's time axis. A child and an action each store an extra checkpoint when they begin;
 // see callBegunBy. That checkpoint is left out if the child or the action's step has its own row, so that each appears only once.
 func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
-	names, recovered := map[string]bool{}, map[string]bool{}
+	names := map[string]bool{}
+	recovered := map[string]bool{}
 	for i, cp := range d.Checkpoints {
 		// At is in whole milliseconds, so truncate Duration too. Otherwise a step could appear to start before the previous step ended.
 		start := cp.At.Add(-cp.Duration.Truncate(time.Millisecond))
 		calls = append(calls, runCall{name: cp.Name, period: period{start, cp.At}, checkpoint: &d.Checkpoints[i]})
 		if cp.Recovered {
-			recovered[cp.Name], recovered[callBegunBy(&cp)] = true, true
+			recovered[cp.Name] = true
+			recovered[callBegunBy(&cp)] = true
 		}
 	}
 	untilNow := func(since time.Time) period {
@@ -93,7 +95,8 @@ func callsInStartOrder(d *flow.Description, now time.Time) (calls []runCall) {
 		}
 	}
 	for i, call := range calls {
-		names[call.name], calls[i].isRecovered = true, recovered[call.name]
+		names[call.name] = true
+		calls[i].isRecovered = recovered[call.name]
 	}
 	calls = slices.DeleteFunc(calls, func(c runCall) bool { return c.checkpoint != nil && names[callBegunBy(c.checkpoint)] })
 	slices.SortStableFunc(calls, func(a, b runCall) int { return a.start.Compare(b.start) })
@@ -125,7 +128,8 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 	}
 	chart := stepChart{First: first, Last: min(first-1+rowsPerPage, len(calls)), Total: len(calls)}
 	chart.setPageLinks(run.ID, run.EndedPeriod)
-	all, calls := calls, calls[chart.First-1:chart.Last]
+	all := calls
+	calls = calls[chart.First-1 : chart.Last]
 	if len(calls) == 0 {
 		return chart, nil
 	}
@@ -137,7 +141,8 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 			work = append(work, call.period)
 		}
 	}
-	chart.Axis, chart.Start = newTimeAxis(work, waits), r.newTimeView(calls[0].start)
+	chart.Axis = newTimeAxis(work, waits)
+	chart.Start = r.newTimeView(calls[0].start)
 	if first == 1 && run.Stored.Restarts == 0 && !run.Stored.StartedAt.IsZero() && calls[0].start.Sub(d.StartedAt) >= minWaitBreakLength {
 		chart.Delay = formatRunDuration(d.StartedAt, calls[0].start, r.now)
 	}
@@ -146,7 +151,8 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 		m.setAction(&row, run, d)
 		row.Key = d.IdempotencyKey(call.name)
 		row.setGap(run, call, all[:first-1+i])
-		row.Start, row.Bar = r.newTimeView(call.start), chart.Axis.bar(call.period)
+		row.Start = r.newTimeView(call.start)
+		row.Bar = chart.Axis.bar(call.period)
 		chart.Rows = append(chart.Rows, row)
 	}
 	return chart, nil
@@ -176,10 +182,12 @@ func (c *stepChart) setPageLinks(id, period string) {
 		return pageURL("execution", "id", id, "period", period, "from", strconv.Itoa(first))
 	}
 	if c.First > 1 {
-		c.Oldest, c.Earlier = urlFrom(1), urlFrom(max(c.First-rowsPerPage, 1))
+		c.Oldest = urlFrom(1)
+		c.Earlier = urlFrom(max(c.First-rowsPerPage, 1))
 	}
 	if c.Last < c.Total {
-		c.Later, c.Latest = urlFrom(c.Last+1), pageURL("execution", "id", id, "period", period)
+		c.Later = urlFrom(c.Last + 1)
+		c.Latest = pageURL("execution", "id", id, "period", period)
 	}
 }
 
@@ -189,31 +197,43 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 		row.RewindTo = runformat.ChildStartKind.Call(row.Name)
 	}
 	if a := call.attempt; a != nil {
-		row.Outcome, row.Class = "in progress", "open good"
+		row.Outcome = "in progress"
+		row.Class = "open good"
 		if a.Number > 1 {
-			row.Outcome, row.Class = "attempt "+strconv.Itoa(a.Number)+" in progress", "open bad"
+			row.Outcome = "attempt " + strconv.Itoa(a.Number) + " in progress"
+			row.Class = "open bad"
 		}
 		return row
 	}
 	if p := call.pending; p != nil {
-		row.Outcome, row.Class, row.Attempts = "waiting", "open", p.Attempts
+		row.Outcome = "waiting"
+		row.Class = "open"
+		row.Attempts = p.Attempts
 		if p.Attempts > 0 || p.Error != "" { // a postponed step has an error, but no attempt
-			row.Outcome, row.Class, row.Error = "retrying", "open bad", p.Error
+			row.Outcome = "retrying"
+			row.Class = "open bad"
+			row.Error = p.Error
 		}
 		return row
 	}
 	cp := call.checkpoint
-	row.Attempts, row.Error, row.Duration = cp.Attempts, cp.Error, formatElapsed(cp.Duration)
-	row.RewindTo, row.IsResolved = cmp.Or(row.RewindTo, cp.Name), cp.Resolved
+	row.Attempts = cp.Attempts
+	row.Error = cp.Error
+	row.Duration = formatElapsed(cp.Duration)
+	row.RewindTo = cmp.Or(row.RewindTo, cp.Name)
+	row.IsResolved = cp.Resolved
 	switch cp.Kind {
 	case "action":
 		row.Outcome = "started"
 	case "result", "keep":
-		row.Outcome, row.Class = "done", "good"
+		row.Outcome = "done"
+		row.Class = "good"
 	case "signal":
-		row.Outcome, row.Class = "received", "good"
+		row.Outcome = "received"
+		row.Class = "good"
 	case "error":
-		row.Outcome, row.Class = "failed", "bad"
+		row.Outcome = "failed"
+		row.Class = "bad"
 	case "timeout":
 		row.Outcome = "timed out"
 	default:
@@ -233,7 +253,8 @@ func (m *monitor) setAction(row *stepRow, run *runPage, d *flow.Description) {
 	if i < 0 || row.Type != runformat.StepKind && row.Type != runformat.ActionKind {
 		return
 	}
-	row.Type, row.Action = runformat.ActionKind, d.Actions[i]
+	row.Type = runformat.ActionKind
+	row.Action = d.Actions[i]
 	record := slices.IndexFunc(d.Checkpoints, func(cp flow.Checkpoint) bool { return cp.Name == runformat.ActionKind.Call(row.Name) })
 	var input json.RawMessage
 	if record >= 0 && !m.runs.hasCustomCodec && d.Checkpoints[record].Decode(&input) == nil {

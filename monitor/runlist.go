@@ -76,7 +76,8 @@ func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
 		data.RetryingURL = retryingRunsURL(f.Definition)
 	}
 	if m.requireBulkActions() == nil && (len(page.Rows) > 0 || page.Next != "") {
-		data.CancelURL, data.ResumeURL = bulkCancel.offeredURL(f), bulkResume.offeredURL(f)
+		data.CancelURL = bulkCancel.offeredURL(f)
+		data.ResumeURL = bulkResume.offeredURL(f)
 	}
 	if data.Rows, err = m.readRunListRows(r, page.Rows, f); err != nil {
 		return loadedPage{}, err
@@ -114,7 +115,8 @@ func (m *monitor) readRunListRows(r *pageRequest, runs []runquery.Row, f executi
 	children, err := m.readFirstChildren(r.ctx, ids)
 	for _, run := range runs {
 		row := r.newRunListRow(run, f)
-		row.ShowsParent, row.Children = run.ParentID != f.Parent, r.foldChildren(children[run.ID], f)
+		row.ShowsParent = run.ParentID != f.Parent
+		row.Children = r.foldChildren(children[run.ID], f)
 		rows = append(rows, row)
 	}
 	return rows, err
@@ -134,7 +136,8 @@ func (m *monitor) readFirstChildren(ctx context.Context, parents []string) (map[
 		last := 0
 		for _, child := range batch {
 			if i, ok := slices.BinarySearch(parents, child.ParentID); ok && len(children[child.ParentID]) <= maxFoldedChildren {
-				children[child.ParentID], last = append(children[child.ParentID], child), i
+				children[child.ParentID] = append(children[child.ParentID], child)
+				last = i
 			}
 		}
 		if len(batch) < batchSize {
@@ -171,7 +174,8 @@ func (r *pageRequest) newRunListRow(run runquery.Row, f executionFilter) runList
 		Labels:   labelLinks(run.Labels(), f.WithLabel), WorkflowURL: f.With("definition", run.DefinitionID),
 	}
 	if run.Failure != nil {
-		row.FailingSince, row.FailingCall = r.newTimeView(run.Failure.Since), describeCalls(run.Failure.Call)
+		row.FailingSince = r.newTimeView(run.Failure.Since)
+		row.FailingCall = describeCalls(run.Failure.Call)
 	}
 	return row
 }

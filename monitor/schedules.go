@@ -67,7 +67,9 @@ func (m *monitor) readSchedulesPage(r *pageRequest, after string) (page []runque
 		if page, err = m.readFixedSchedules(r); err != nil {
 			return nil, "", err
 		}
-		if page, after = page[min(skip, len(page)):], ""; len(page) > schedulesPerPage {
+		page = page[min(skip, len(page)):]
+		after = ""
+		if len(page) > schedulesPerPage {
 			return page[:schedulesPerPage], strconv.Itoa(skip + schedulesPerPage), nil
 		}
 	}
@@ -92,9 +94,12 @@ func (m *monitor) readFixedSchedules(r *pageRequest) ([]runquery.CheckedSchedule
 
 func (r *pageRequest) newScheduleRow(s runquery.CheckedSchedule) scheduleRow {
 	row := scheduleRow{CheckedSchedule: s, Label: strings.ToUpper(s.State[:1]) + spellScheduleState(s.State)[1:]}
-	row.NextTime, row.Paused, row.Stopped = r.newTimeView(s.Next), r.newTimeView(s.PausedAt), r.newTimeView(s.FinishedAt)
+	row.NextTime = r.newTimeView(s.Next)
+	row.Paused = r.newTimeView(s.PausedAt)
+	row.Stopped = r.newTimeView(s.FinishedAt)
 	if s.Failure != nil {
-		row.FailingSince, row.RetryAt = r.newTimeView(s.Failure.Since), r.newTimeView(s.Failure.RetryAt)
+		row.FailingSince = r.newTimeView(s.Failure.Since)
+		row.RetryAt = r.newTimeView(s.Failure.RetryAt)
 	}
 	return row
 }
@@ -112,7 +117,8 @@ func (m *monitor) readScheduledRuns(r *pageRequest, row *scheduleRow) error {
 	for _, run := range runs {
 		at, _ := runquery.ScheduledTime(row.Name, run.ID)
 		if !at.Before(last) {
-			last, row.LastHasRun = at, true
+			last = at
+			row.LastHasRun = true
 		}
 		row.Runs = append(row.Runs, scheduledRunRow{r.newRunListRow(run, executionFilter{}), at.UTC().Format("2006-01-02 15:04:05 UTC")})
 	}

@@ -19,7 +19,8 @@ type searchPage struct {
 // loadSearch looks for the query parameter "id" in all stores and queues. It redirects to the match if there is exactly one, and every
 // store and queue could be read.
 func (s *site) loadSearch(r *pageRequest) (loadedPage, error) {
-	data, parts := &searchPage{ID: r.query.Get("id")}, s.parts()
+	data := &searchPage{ID: r.query.Get("id")}
+	parts := s.parts()
 	if admin.TrimInvisible(data.ID) == "" {
 		return loadedPage{redirectURL: pageURL(sitePageName)}, nil
 	}

@@ -41,7 +41,8 @@ func newSite(store *mongostore.Store, opts Options) *site {
 func (s *site) addPart(store *mongostore.Store, opts Options) *monitor {
 	m := &monitor{site: s, opts: opts, executionStore: admin.ForStore(store)}
 	m.templates = sync.OnceValue(m.scopeTemplates)
-	if m.runs = openRunQueue(m.executionStore); m.runs != nil {
+	m.runs = openRunQueue(m.executionStore)
+	if m.runs != nil {
 		name := cmp.Or(m.runs.name, unnamedQueueKey)
 		m.runs.key = name
 		for n := 2; s.queueWithKey(m.runs.key) != nil; n++ { // queues of different stores can have the same name, so number them
@@ -94,7 +95,8 @@ var sitePages = map[string]func(*site, *pageRequest) (loadedPage, error){sitePag
 // ServeHTTP passes a request to the part that the query parameter "queue" selects, or serves a page that covers all parts.
 func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	key, name := query.Get("queue"), cmp.Or(query.Get("page"), sitePageName)
+	key := query.Get("queue")
+	name := cmp.Or(query.Get("page"), sitePageName)
 	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	isUnscopedPage := key == "" && isRead && s.hasOverview() && !query.Has("file") && !query.Has("text")
 	switch m := s.queueWithKey(key); {

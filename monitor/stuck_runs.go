@@ -107,7 +107,8 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 		causeOf: stuckItem.cause, differenceOf: stuckItem.difference, isListed: filter.matches,
 		params: []string{"page", "stuck", "only", filter.only, "definition", escapeFilterValue(filter.workflow)},
 	}
-	data, title := &stuckRunsPage{Filter: filter.describe(), ListsRetrying: filter.only == onlyRetrying}, "Stuck"
+	data := &stuckRunsPage{Filter: filter.describe(), ListsRetrying: filter.only == onlyRetrying}
+	title := "Stuck"
 	if data.ListsRetrying {
 		title = "Retrying"
 		listing.read = func(cursor string, limit int) ([]stuckItem, string, error) {
@@ -147,7 +148,8 @@ const (
 func (m *monitor) readStuckItems(r *pageRequest, cursor string, limit int) (items []stuckItem, next string, _ error) {
 	if after, isInRuns := strings.CutPrefix(cursor, failingRunsCursorPrefix); isInRuns || cursor == "" {
 		runs, next, err := m.runs.queries.Failing(r.ctx, after, limit, maxDisplayedCount+1)
-		if items = itemsOfRuns(runs); err != nil || next != "" {
+		items = itemsOfRuns(runs)
+		if err != nil || next != "" {
 			return items, failingRunsCursorPrefix + next, err
 		}
 		cursor = firstStuckEntryCursor

@@ -87,7 +87,8 @@ func newTimeAxis(work, waits []period) timeAxis {
 	scale := (100 - breaks*breakWidth) / percent(max(linearLength, 1)) // the width of one nanosecond
 	a.positions = make([]percent, len(a.times))
 	for i, gap := range gaps {
-		x, width := a.positions[i], percent(gap.length)*scale
+		x := a.positions[i]
+		width := percent(gap.length) * scale
 		if gap.isBreak {
 			width = breakWidth
 			a.Breaks = append(a.Breaks, axisRange{x, width})
@@ -120,7 +121,8 @@ func shortenWaits(gaps []axisGap) {
 	}
 	slices.Sort(waits)
 	for _, wait := range waits {
-		if waited += float64(wait); work > 0 && waited > maxWaitRatio*work {
+		waited += float64(wait)
+		if work > 0 && waited > maxWaitRatio*work {
 			minLength := max(wait/2, minWaitBreakLength) // include waits half as long, so that nearly equal waits look alike
 			for i, gap := range gaps {
 				gaps[i].isBreak = !gap.isWork && gap.length >= minLength
@@ -223,18 +225,23 @@ func (a *timeAxis) bar(p period) axisRange {
 
 // formatElapsed formats d in one unit, down to milliseconds, such as "5 ms", "1.2 s" or "48 h".
 func formatElapsed(d time.Duration) string {
-	unit, name := time.Millisecond, "ms"
+	unit := time.Millisecond
+	name := "ms"
 	switch {
 	case d < time.Millisecond:
 		return "<1 ms"
 	case d > 72*time.Hour:
-		unit, name = 24*time.Hour, "days"
+		unit = 24 * time.Hour
+		name = "days"
 	case d >= 2*time.Hour:
-		unit, name = time.Hour, "h"
+		unit = time.Hour
+		name = "h"
 	case d >= 2*time.Minute:
-		unit, name = time.Minute, "min"
+		unit = time.Minute
+		name = "min"
 	case d >= time.Second:
-		unit, name = time.Second, "s"
+		unit = time.Second
+		name = "s"
 	}
 	n := math.Round(10*float64(d)/float64(unit)) / 10
 	if n >= 10 {

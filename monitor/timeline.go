@@ -35,13 +35,15 @@ func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspectio
 func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw, committed time.Time) timelineStep {
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
-	timeIndex, stepTime := -1, committed
+	timeIndex := -1
+	stepTime := committed
 	if committed.IsZero() {
 		timeIndex, stepTime = admin.FindStepTime(elements)
 	}
 	s := timelineStep{At: r.newTimeView(stepTime)}
 	for i, e := range elements {
-		name, value := e.Key(), e.Value()
+		name := e.Key()
+		value := e.Value()
 		switch at := admin.ParseStepTime(e); {
 		case name == "index":
 			s.Index = formatScalar(value)
@@ -57,7 +59,8 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 		}
 	}
 	if m.opts.Payload != nil {
-		s.Fields, s.Nested = nil, m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryStepOrHeaderBytes)
+		s.Fields = nil
+		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryStepOrHeaderBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
 		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryStepOrHeaderBytes)

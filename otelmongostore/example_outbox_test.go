@@ -31,5 +31,6 @@ func mail(_ context.Context, e outbox.Event[OrderPlaced]) error {
 
 // With package outbox, the event's headers carry the trace context.
 func ExampleSubscribe() {
-	_, _ = subscribe, publish
+	_ = subscribe
+	_ = publish
 }

@@ -17,7 +17,10 @@ import (
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-const secondsPerHour, secondsPerDay = 3600, 86400
+const (
+	secondsPerHour = 3600
+	secondsPerDay  = 86400
+)
 
 var runDurationBucketSeconds = []float64{
 	0.005, 0.025, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 120, 300, 600, 1800,

@@ -43,14 +43,19 @@ func (t Telemetry) startStepSpan(ctx context.Context, step flow.StepInfo) (conte
 	const maxKept = 100 // bounds the span's size, because collectors reject large batches
 	engineSpan := trace.SpanContextFromContext(ctx)
 	ctx = t.propagator().Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), propagation.MapCarrier(step.Carried))
-	name, details := "step "+step.Step, []attribute.KeyValue{attribute.Int("mongostore.flow.attempt", step.Attempt)}
-	switch action := attribute.String("mongostore.flow.action", step.Action); {
+	name := "step " + step.Step
+	details := []attribute.KeyValue{attribute.Int("mongostore.flow.attempt", step.Attempt)}
+	action := attribute.String("mongostore.flow.action", step.Action)
+	switch {
 	case len(step.Kept) > 0: // a flow.Keep, which has no attempt number
-		name, details = step.Step, []attribute.KeyValue{attribute.StringSlice("mongostore.flow.kept", step.Kept[:min(len(step.Kept), maxKept)])}
+		name = step.Step
+		details = []attribute.KeyValue{attribute.StringSlice("mongostore.flow.kept", step.Kept[:min(len(step.Kept), maxKept)])}
 	case step.Undo:
-		name, details = step.Step, append(details, action)
+		name = step.Step
+		details = append(details, action)
 	case step.Action != "":
-		name, details = "action "+step.Step, append(details, action)
+		name = "action " + step.Step
+		details = append(details, action)
 	}
 	if key := flow.IdempotencyKey(ctx); key != "" && len(step.Kept) == 0 {
 		details = append(details, attribute.String("mongostore.flow.idempotency_key", key))

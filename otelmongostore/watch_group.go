@@ -72,7 +72,8 @@ func (g *watchGroup) refresh(ctx context.Context) {
 func (g *watchGroup) add(w *watcher) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.watchers, g.quietUntil = append(g.watchers, w), time.Time{}
+	g.watchers = append(g.watchers, w)
+	g.quietUntil = time.Time{}
 }
 
 func (g *watchGroup) remove(w *watcher) {
@@ -111,7 +112,8 @@ func watch[T any](
 		g.mu.Lock()
 		w.isObserved = true
 		g.refresh(ctx)
-		current, err := cached, cachedErr
+		current := cached
+		err := cachedErr
 		g.mu.Unlock()
 		if err != nil {
 			otel.Handle(err) // returning the error would block the export of all other metrics

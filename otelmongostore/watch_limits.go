@@ -56,7 +56,8 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 		if err != nil {
 			return nil, err
 		}
-		observed[i], instruments[i] = gauge, gauge
+		observed[i] = gauge
+		instruments[i] = gauge
 	}
 	common := t.withAttributes()
 	if queue := engine.Queue(); queue != "" { // adding the attribute for the default queue would break its existing time series

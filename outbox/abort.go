@@ -40,7 +40,8 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 // caller waits for that goroutine for the timeout of one command, or for grace once ctx is done. If the caller stops
 // waiting, the session must not be reused or ended until txn.backgroundAbortDone is closed.
 func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duration) {
-	session, done := txn.session, make(chan struct{})
+	session := txn.session
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		ctx, cancel := detachWithTimeout(ctx, maxTxnLifetime)

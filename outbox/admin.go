@@ -209,7 +209,8 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 		case at.After(now):
 			n.Later++
 		default:
-			if n.Due++; n.Due == 1 {
+			n.Due++
+			if n.Due == 1 {
 				n.OldestDue = at
 			}
 		}

@@ -85,12 +85,15 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendO
 
 // countMessagesFittingInBatch returns how many leading messages fit in one command. The first always fits.
 func countMessagesFittingInBatch(entries []encodedMessage) int {
-	ids, keyQueues, names := 0, 0, 0
+	ids := 0
+	keyQueues := 0
+	names := 0
 	for i, e := range entries {
 		ids += len(e.id) + bsonStringOverheadBytes
 		for _, h := range e.handlers {
 			if e.orderingKey != "" {
-				keyQueues, names = keyQueues+1, names+len(h)+len(e.orderingKey)+bsonStringOverheadBytes
+				keyQueues++
+				names = names + len(h) + len(e.orderingKey) + bsonStringOverheadBytes
 			}
 		}
 		if i > 0 && (i == maxEventsPerAppendBatch || keyQueues > maxKeyedDeliveriesPerAppendBatch || max(ids, names) > maxIdentifierBytesPerAppendBatch) {
@@ -155,15 +158,18 @@ type preAppendSnapshot struct {
 // readPreAppendSnapshot reads the state of the existing deliveries that have the same keys as the messages.
 // callerTxn is true if the application started the transaction without Store.Transaction.
 func (s *Store) readPreAppendSnapshot(ctx context.Context, entries []encodedMessage, callerTxn bool) (snapshot preAppendSnapshot, err error) {
-	keySet, keyQueueSet := map[string]bool{}, map[string]bool{}
+	keySet := map[string]bool{}
+	keyQueueSet := map[string]bool{}
 	for _, e := range entries {
 		for _, handler := range e.handlers {
 			if e.orderingKey != "" {
-				keySet[e.orderingKey], keyQueueSet[keyQueueName(handler, e.orderingKey)] = true, true
+				keySet[e.orderingKey] = true
+				keyQueueSet[keyQueueName(handler, e.orderingKey)] = true
 			}
 		}
 	}
-	keys, keyQueues := slices.Sorted(maps.Keys(keySet)), slices.Sorted(maps.Keys(keyQueueSet))
+	keys := slices.Sorted(maps.Keys(keySet))
+	keyQueues := slices.Sorted(maps.Keys(keyQueueSet))
 	switch {
 	case len(keys) == 0:
 		return snapshot, nil
@@ -193,7 +199,8 @@ func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues [
 func (s *Store) readPreAppendSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
-	busy, highest = make(map[string]bool, len(keyQueues)), make(map[string]int64, 1)
+	busy = make(map[string]bool, len(keyQueues))
+	highest = make(map[string]int64, 1)
 	// If the query reached its limit, it may have missed some queues. Assume that those are busy.
 	if len(docs) == len(keyQueues) {
 		busy = setOf(keyQueues)
@@ -300,7 +307,8 @@ func buildDeliveryDocs(entries []encodedMessage, last map[string]int64, snapshot
 }
 
 func buildDeliveryDoc(e encodedMessage, handler, keyQueue string, sequence int64, wait, flagForRepair bool, now time.Time) bson.D {
-	doc, status := kv("_id", handler+":"+e.id, "event_id", e.id, "type", e.eventType, "handler", handler), statusPending
+	doc := kv("_id", handler+":"+e.id, "event_id", e.id, "type", e.eventType, "handler", handler)
+	status := statusPending
 	if keyQueue != "" {
 		doc = append(doc, kv("key", e.orderingKey, "sequence", sequence)...)
 	}

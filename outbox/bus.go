@@ -86,7 +86,8 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 		store: store, cfg: cfg, rateLimitedLog: texts.RateLimited(store.cfg.Logger),
 		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{}, pollRequests: make(chan struct{}, 1),
 	}
-	b.deliveryOutcomeBatcher.Send, b.deliveryOutcomeBatcher.MaxBatch = b.sendFinishBatch, maxFinishBatchSize
+	b.deliveryOutcomeBatcher.Send = b.sendFinishBatch
+	b.deliveryOutcomeBatcher.MaxBatch = maxFinishBatchSize
 	b.deliveryOutcomeBatcher.OverdueAfter = func() time.Duration { return defaultOpTimeout / 4 }
 	return b, nil
 }

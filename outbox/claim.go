@@ -73,7 +73,8 @@ func (s *Store) claim(ctx context.Context, opts ClaimOptions, demand claimDemand
 		return nil, false, wrapErr("claim", err)
 	}
 	s.repairStalledKeyQueuesIfDue(ctx)
-	opts.Limit, opts.LeaseFor = cmp.Or(opts.Limit, defaultClaimLimit), cmp.Or(opts.LeaseFor, defaultLeaseDuration)
+	opts.Limit = cmp.Or(opts.Limit, defaultClaimLimit)
+	opts.LeaseFor = cmp.Or(opts.LeaseFor, defaultLeaseDuration)
 	c := &claimOperation{Store: s, opts: opts, demand: demand, lockedDeliveries: &s.claimScans.stateForHandlers(opts.Handlers).lockedDeliveries}
 	c.lockedDeliveries.resetIfSkipPeriodEnded()
 	err = c.run(ctx, s.newPoller(false))
@@ -133,7 +134,9 @@ type claimPageResult struct {
 }
 
 func (c *claimOperation) run(ctx context.Context, p *poller) error {
-	c.poller, c.leasedGroups, c.unavailableErr = p, map[string]bool{}, nil
+	c.poller = p
+	c.leasedGroups = map[string]bool{}
+	c.unavailableErr = nil
 	err := c.claimDeliveriesPageByPage(ctx)
 	return cmp.Or(err, c.unavailableErr)
 }
@@ -161,7 +164,8 @@ func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 		// do not keep selecting the same deliveries.
 		skip = c.opts.Limit * mrand.IntN(4)
 	}
-	for emptyPages, size := 0, 0; emptyPages < maxEmptyPagesPerClaim; {
+	size := 0
+	for emptyPages := 0; emptyPages < maxEmptyPagesPerClaim; {
 		want := min(c.opts.Limit-len(c.claimedDeliveries), maxClaimPageSize)
 		size = max(size, want)
 		before := len(c.claimedDeliveries)
@@ -174,7 +178,8 @@ func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 		}
 		// If this page yielded nothing, enlarge the next page to get past the blocked deliveries sooner.
 		if len(c.claimedDeliveries) == before {
-			emptyPages, size = emptyPages+1, min(4*size, maxClaimPageSize)
+			emptyPages++
+			size = min(4*size, maxClaimPageSize)
 		}
 		more := want == maxClaimPageSize && len(c.claimedDeliveries) > before // opts.Limit is larger than one page, so keep reading
 		switch {
@@ -250,7 +255,8 @@ func (c *claimOperation) collectLeasedDeliveries(
 		leased, blocked = blockDeliveriesWithoutEvent(leased, blocked, found)
 		eventsErr = nil
 	}
-	p.numLostToOtherClaims, p.numBlockedDeliveries = len(candidates)-len(leased)-len(blocked), p.numBlockedDeliveries+len(blocked)
+	p.numLostToOtherClaims = len(candidates) - len(leased) - len(blocked)
+	p.numBlockedDeliveries += len(blocked)
 	if err := c.releaseBlockedDeliveries(ctx, blocked, now); err != nil {
 		return p, err
 	}
@@ -260,7 +266,8 @@ func (c *claimOperation) collectLeasedDeliveries(
 	err = c.addLeasedDeliveriesToResult(ctx, leased, found)
 	switch {
 	case errors.Is(leaseErr, errExpiredLeasesSkipped):
-		p.isLastPage, p.skippedExpiredLeases = false, true
+		p.isLastPage = false
+		p.skippedExpiredLeases = true
 	// Some candidates were not leased. If the lease write failed, report its error, because other claims may not be the cause.
 	case p.numLostToOtherClaims > 0:
 		err = cmp.Or(err, leaseErr)
@@ -345,8 +352,10 @@ func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates
 		// The queue could not be read, so it is unknown whether the lease write won this delivery. Assume that it did, and have
 		// the caller release the lease. A release checks the token, so it changes nothing if the assumption is wrong.
 		if h.keyQueueSnapshot != nil && h.keyQueueSnapshot.unavailable {
-			h.storedDelivery, h.blockedBy = candidate, blockedByUnavailableShard
-			h.leaseToken, h.status = token, statusProcessing
+			h.storedDelivery = candidate
+			h.blockedBy = blockedByUnavailableShard
+			h.leaseToken = token
+			h.status = statusProcessing
 		}
 		if h.leaseToken != token || h.status != statusProcessing {
 			continue
@@ -421,9 +430,13 @@ func (c *claimOperation) releaseBlockedDeliveries(ctx context.Context, blocked [
 func (c *claimOperation) addLeasedDeliveriesToResult(ctx context.Context, leased []leasedDelivery, events map[string]bson.Raw) error {
 	for _, h := range leased {
 		d := h.toDelivery()
-		d.ref, d.Token, d.successorLoaded, d.claimedFromExpiredLease = h.ref, h.leaseToken, true, h.stateBeforeClaim.status == statusProcessing
+		d.ref = h.ref
+		d.Token = h.leaseToken
+		d.successorLoaded = true
+		d.claimedFromExpiredLease = h.stateBeforeClaim.status == statusProcessing
 		if h.keyQueueSnapshot != nil {
-			d.successorID, d.nextInKeyQueueDueAt = h.keyQueueSnapshot.firstWaitingID, h.keyQueueSnapshot.firstWaitingDueAt
+			d.successorID = h.keyQueueSnapshot.firstWaitingID
+			d.nextInKeyQueueDueAt = h.keyQueueSnapshot.firstWaitingDueAt
 		}
 		if damage := d.attachEvent(events[h.eventID]); damage != "" {
 			c.cfg.Logger.Error("outbox: dead-lettering malformed delivery", "delivery", d.ID, "reason", damage)

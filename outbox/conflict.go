@@ -38,7 +38,10 @@ func isWriteConflict(err error) bool { return mongox.HasCode(err, mongox.CodeWri
 
 // conflictBackoff returns a random delay whose upper bound doubles with each try, from 5 ms to 250 ms.
 func conflictBackoff(try int) time.Duration {
-	const initial, limit = 5 * time.Millisecond, 250 * time.Millisecond
+	const (
+		initial = 5 * time.Millisecond
+		limit   = 250 * time.Millisecond
+	)
 	return rand.N(min(initial<<min(try, 10), limit)) + 1
 }
 
@@ -56,8 +59,10 @@ type txnRetries struct {
 // awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if the transaction
 // must not be retried.
 func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Duration) error {
-	delay, now := conflictBackoff(r.tries), r.store.now()
-	r.tries, r.firstFailedAt = r.tries+1, cmp.Or(r.firstFailedAt, now)
+	delay := conflictBackoff(r.tries)
+	now := r.store.now()
+	r.tries++
+	r.firstFailedAt = cmp.Or(r.firstFailedAt, now)
 	isLasting := now.Sub(r.firstFailedAt) >= lastingConflictThreshold
 	if isWriteConflict(cause) && isLasting && !r.hasWarned {
 		r.hasWarned = true

@@ -33,7 +33,8 @@ func (s *Store) Requeue(ctx context.Context, deliveryIDs ...string) (int, error)
 	slices.SortStableFunc(found, func(a, b storedDelivery) int { return cmp.Compare(a.sequence, b.sequence) })
 	for batch := range slices.Chunk(found, requeueBatchSize) {
 		n, err := s.requeueBatch(withoutSession(ctx), batch)
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, wrapErr("requeue", err)
 		}
 	}
@@ -62,7 +63,8 @@ func (s *Store) applyToDeliveryIDBatches(ctx context.Context, op string, deliver
 			return total, wrapErr(op, err)
 		}
 		n, err := do(ctx, refs)
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, wrapErr(op, err)
 		}
 	}
@@ -92,7 +94,8 @@ func (s *Store) requeueBatch(ctx context.Context, batch []storedDelivery) (int, 
 	// Step n requeues the n-th delivery of each queue. A single statement would update its documents in any order, and a bus
 	// could claim a later delivery while an earlier one is still dead.
 	steps := make([][]deliveryRef, len(batch))
-	countByQueue, handlers := map[string]int{}, map[string]bool{}
+	countByQueue := map[string]int{}
+	handlers := map[string]bool{}
 	for _, d := range batch {
 		handlers[d.handlerID] = true
 		keyQueue := keyQueueName(d.handlerID, d.orderingKey)

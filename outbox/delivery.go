@@ -161,7 +161,8 @@ func (d storedDelivery) toDelivery() *Delivery {
 		postponements: int(d.postponements),
 	}
 	if d.status == statusProcessing {
-		out.Until, out.ClaimedAt = d.dueAt, claimTimeOf(d.leaseToken)
+		out.Until = d.dueAt
+		out.ClaimedAt = claimTimeOf(d.leaseToken)
 	}
 	return out
 }

@@ -65,7 +65,9 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	p.numBlockedDeliveries = len(due) - len(chosen)
 	c.expiredLeasesOverClaimSize = nil
 	if len(chosen) > want {
-		chosen, c.expiredLeasesOverClaimSize, p.isLastPage = chosen[:want], expiredLeases(chosen[want:]), false
+		c.expiredLeasesOverClaimSize = expiredLeases(chosen[want:])
+		chosen = chosen[:want]
+		p.isLastPage = false
 	}
 	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
@@ -80,7 +82,8 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 		}
 		due, err = c.readDuePage(ctx, when, skip, want+1)
 	}
-	if read(from); err == nil && len(due) < want && !from.IsZero() {
+	read(from)
+	if err == nil && len(due) < want && !from.IsZero() {
 		read(time.Time{})
 	}
 	// Remember the due time at which the next scan can start.
@@ -98,9 +101,11 @@ func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanS
 // readDuePage returns one page of the deliveries whose due_at matches the given condition. If the handler IDs
 // do not fit in one command, it merges the results of several commands.
 func (c *claimOperation) readDuePage(ctx context.Context, when bson.D, skip, limit int) (due []storedDelivery, err error) {
-	groups, drop := splitIntoCommandBatches(c.opts.Handlers), 0
+	groups := splitIntoCommandBatches(c.opts.Handlers)
+	drop := 0
 	if len(groups) > 1 {
-		skip, drop = 0, skip
+		drop = skip
+		skip = 0
 	}
 	for _, handlers := range groups {
 		filter := kv("handler", inOperatorCondition(handlers), "due_at", when)

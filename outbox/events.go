@@ -107,7 +107,8 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 	if err != nil {
 		return nil, err
 	}
-	known, events := make(handlerIDsByEventID, len(docs)), indexDocsByID(docs)
+	known := make(handlerIDsByEventID, len(docs))
+	events := indexDocsByID(docs)
 	for _, e := range entries {
 		event, stored := events[e.id]
 		if stored {
@@ -127,7 +128,8 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 // handler that the original event lacks. stored is true if the original is in the database, and false if it
 // is earlier in this Append call.
 func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
-	addressed, skipped := setOf(handlers), false
+	addressed := setOf(handlers)
+	skipped := false
 	for _, m := range e.originalMessages() {
 		added := itemsNotInSet(m.handlers, addressed)
 		switch field := m.firstFieldDifferingFromEvent(event); {
@@ -179,7 +181,8 @@ func (s *Store) addMissingHandlers(ctx context.Context, entries []encodedMessage
 	var models []mongo.WriteModel
 	for _, e := range entries {
 		if existing, exists := known[e.id]; exists {
-			if e.handlers = itemsNotInSet(e.handlers, setOf(existing)); len(e.handlers) == 0 {
+			e.handlers = itemsNotInSet(e.handlers, setOf(existing))
+			if len(e.handlers) == 0 {
 				continue
 			}
 			models = append(models, mongo.NewUpdateOneModel().SetFilter(kv("_id", e.id)).

@@ -111,11 +111,13 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 		return err
 	}
 	defer s.makeClaimsSeeUnblockedDeliveries(requests) // even after an error, because the write may have been applied
-	remaining, lost := requests, []string(nil)
+	remaining := requests
+	lost := []string(nil)
 	var backoff mongox.Backoff
 	var retrier mongox.Retrier
 	wasCutShort := false
-	for try, began := 0, time.Now(); len(remaining) > 0; try++ {
+	began := time.Now()
+	for try := 0; len(remaining) > 0; try++ {
 		next := successorRefs(remaining)
 		// Unblock each key's next delivery before finishing the current one. In the other order, a server crash between the two
 		// updates would leave the next delivery waiting with nothing to unblock it. The next delivery cannot run early, because a
@@ -144,7 +146,8 @@ func (s *Store) finishDeliveries(ctx context.Context, requests []finishRequest) 
 		if readErr != nil {
 			return unknownOutcomeError("finish deliveries", errors.Join(readErr, err), ctx.Err())
 		}
-		remaining, lost = stillLeased, append(lost, newlyLost...)
+		remaining = stillLeased
+		lost = append(lost, newlyLost...)
 		isOverdue := try > 0 && time.Since(began) > unconfirmedWriteCheckTimeout
 		if len(remaining) > 0 && (isOverdue || !backoff.Wait(ctx, err, conflictBackoff(try))) {
 			return unknownOutcomeError("finish deliveries", cmp.Or(err, errors.New("timed out recording the result of deliveries; any that remain unfinished are delivered again after their leases expire")), ctx.Err())
@@ -187,9 +190,11 @@ func (s *Store) loadNextDeliveriesOfSameKey(ctx context.Context, requests []fini
 		return err
 	}
 	for _, f := range unknown {
-		f.delivery.successorLoaded, f.delivery.keyQueueName = true, keyQueues[f.delivery.ID]
+		f.delivery.successorLoaded = true
+		f.delivery.keyQueueName = keyQueues[f.delivery.ID]
 		if v := snapshots[f.delivery.keyQueueName]; v != nil {
-			f.delivery.successorID, f.delivery.nextInKeyQueueDueAt = v.firstWaitingID, v.firstWaitingDueAt
+			f.delivery.successorID = v.firstWaitingID
+			f.delivery.nextInKeyQueueDueAt = v.firstWaitingDueAt
 		}
 	}
 	return nil

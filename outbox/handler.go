@@ -67,7 +67,9 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 	for _, d := range held {
 		if !sub.deliveriesInTxn[d] {
 			c := &Delivery{ID: d.ID, Token: d.Token, Until: d.Until, ref: d.ref}
-			copies, original[c], sub.leaseRenewalsInFlight[d] = append(copies, c), d, append(sub.leaseRenewalsInFlight[d], done)
+			copies = append(copies, c)
+			original[c] = d
+			sub.leaseRenewalsInFlight[d] = append(sub.leaseRenewalsInFlight[d], done)
 		}
 	}
 	sub.mu.Unlock()
@@ -82,7 +84,8 @@ func (sub *subscription) Extend(ctx context.Context, held []*Delivery) (lost []*
 			d.Until = c.Until
 		}
 		others := slices.DeleteFunc(sub.leaseRenewalsInFlight[d], func(other chan struct{}) bool { return other == done })
-		if sub.leaseRenewalsInFlight[d] = others; len(others) == 0 {
+		sub.leaseRenewalsInFlight[d] = others
+		if len(others) == 0 {
 			delete(sub.leaseRenewalsInFlight, d)
 		}
 	}
@@ -176,7 +179,8 @@ func (sub *subscription) Work(job *runner.Job, d *Delivery) {
 //
 // Crashes are not counted at claim time, because a claimed delivery may never reach its handler.
 func (sub *subscription) recordHandlerCallStart(ctx context.Context, d *Delivery) error {
-	d.handlerCallCount, d.consecutiveCrashes = d.handlerCallCount+1, d.consecutiveCrashes+1
+	d.handlerCallCount++
+	d.consecutiveCrashes++
 	if d.Attempt <= 1 && !sub.retryPolicy.StoresEveryStart || sub.opts.MaxAttempts < 0 {
 		return nil
 	}
@@ -226,7 +230,8 @@ func (sub *subscription) callInTransaction(ctx context.Context, d *Delivery, han
 	// Unlike Store.Transaction, do not wait for a transaction slot: Concurrency already limits the handler's transactions.
 	err := sub.bus.store.transactAndWake(ctx, txnRetries{store: sub.bus.store, holdsWorker: true}, func(ctx context.Context) error {
 		err := handler(ctx)
-		if fromHandler = err != nil; fromHandler {
+		fromHandler = err != nil
+		if fromHandler {
 			return err
 		}
 		isInTime := ctx.Err() == nil
@@ -294,12 +299,14 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if d.failingSince.IsZero() {
 		d.failingSince = now
 	}
-	crashes, cause := 0, runner.LimitPostponements(&d.postponements, cause)
+	crashes := 0
+	cause = runner.LimitPostponements(&d.postponements, cause)
 	// A postponed call is not an attempt, so take it out of both counts. Do not reset the count of earlier crashes. If this
 	// delivery crashes the process, its abandoned transaction holds the locks that postpone the next call. A reset would then
 	// keep the count from ever reaching the limit.
 	if runner.IsPostponed(cause) {
-		d.handlerCallCount, crashes = d.handlerCallCount-1, d.consecutiveCrashes-1
+		d.handlerCallCount--
+		crashes = d.consecutiveCrashes - 1
 	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
 		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
 		return
@@ -366,7 +373,8 @@ func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
 	var lost *mongostore.LeaseLostError
 	lostIDs := map[string]bool{}
 	if errors.As(err, &lost) {
-		lostIDs, err = setOf(lost.IDs), nil
+		lostIDs = setOf(lost.IDs)
+		err = nil
 	}
 	for _, item := range batch {
 		switch {

@@ -160,7 +160,8 @@ func (s *Store) extendLeases(ctx context.Context, ds []*Delivery, by time.Durati
 			lost = append(lost, d)
 			revocations = append(revocations, s.updateOne(doc.ref, leasedWithToken(d.Token), kv("$set", kv("due_at", now), "$unset", kv("token", ""))))
 		default:
-			d.Until, d.DueAt = doc.dueAt, doc.dueAt
+			d.Until = doc.dueAt
+			d.DueAt = doc.dueAt
 		}
 	}
 	if _, revokeErr := s.updateDeliveries(ctx, revocations...); revokeErr != nil {

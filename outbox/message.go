@@ -62,10 +62,12 @@ type encodedMessage struct {
 // encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which
 // gets the handlers of all of them.
 func encodeMessages(msgs []Message, now time.Time, strict bool) ([]encodedMessage, error) {
-	entries, indexByID := make([]encodedMessage, 0, len(msgs)), make(map[string]int, len(msgs))
+	entries := make([]encodedMessage, 0, len(msgs))
+	indexByID := make(map[string]int, len(msgs))
 	for i, m := range msgs {
 		e, err := m.encode(now)
-		e.indexInAppendCall, e.rejectPayloadMismatch = i, strict
+		e.indexInAppendCall = i
+		e.rejectPayloadMismatch = strict
 		index, duplicate := indexByID[m.ID]
 		if err == nil && duplicate {
 			err = entries[index].mergeDuplicate(e)
@@ -131,7 +133,8 @@ func (e *encodedMessage) mergeDuplicate(other encodedMessage) error {
 	}
 	doc[len(doc)-1].Value = e.handlers // handlers is the last field of the event document
 	raw, err := bson.Marshal(doc)
-	if e.eventDoc = raw; len(raw) > maxEventBytes {
+	e.eventDoc = raw
+	if len(raw) > maxEventBytes {
 		return newTooLargeError("Handlers", len(raw), maxEventBytes)
 	}
 	return err

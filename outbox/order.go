@@ -116,7 +116,8 @@ func newKeyQueueSnapshots(keyQueues []string) (distinct []string, snapshots map[
 	snapshots = make(map[string]*keyQueueSnapshot, len(keyQueues)+1)
 	for _, keyQueue := range keyQueues {
 		if snapshots[keyQueue] == nil {
-			distinct, snapshots[keyQueue] = append(distinct, keyQueue), &keyQueueSnapshot{}
+			distinct = append(distinct, keyQueue)
+			snapshots[keyQueue] = &keyQueueSnapshot{}
 		}
 	}
 	return distinct, snapshots
@@ -129,7 +130,8 @@ func addActiveDelivery(snapshots map[string]*keyQueueSnapshot, doc bson.Raw) {
 }
 
 func (v *keyQueueSnapshot) setFirstWaiting(id, sequence, availableAt bson.RawValue) {
-	v.firstWaitingID, v.firstWaitingDueAt = rawbson.String(id), asTime(availableAt)
+	v.firstWaitingID = rawbson.String(id)
+	v.firstWaitingDueAt = asTime(availableAt)
 	var hasSequence bool
 	if v.firstWaitingSequence, hasSequence = sequence.AsInt64OK(); !hasSequence {
 		v.firstWaitingSequence = math.MaxInt64 // a damaged sequence number must not block valid deliveries
@@ -169,7 +171,9 @@ func (s *Store) makeStalledDeliveriesPending(ctx context.Context, snapshots map[
 	for keyQueue, v := range snapshots {
 		if v.isStalled() {
 			handler, _, _ := strings.Cut(v.firstWaitingID, ":")
-			heads, dues, handlers[handler] = append(heads, refInKeyQueue(v.firstWaitingID, keyQueue)), append(dues, v.firstWaitingDueAt), true
+			heads = append(heads, refInKeyQueue(v.firstWaitingID, keyQueue))
+			dues = append(dues, v.firstWaitingDueAt)
+			handlers[handler] = true
 		}
 	}
 	_, err := s.updateDeliveries(ctx, s.waitingToPendingUpdates(heads)...)

@@ -115,7 +115,8 @@ func (txn *txnAttempt) commit(ctx context.Context) error {
 		case isConfirmedAbort(err):
 			return err
 		case try == 0 && mongox.IsNotSent(err):
-			txn.commitSent, txn.mayBeOpenAfterCommit = false, true
+			txn.commitSent = false
+			txn.mayBeOpenAfterCommit = true
 			if interrupted && ctx.Err() != nil { // err says "canceled" even if ctx reached its deadline
 				err = ctx.Err()
 			}
@@ -145,7 +146,8 @@ func (txn *txnAttempt) sendCommit(detachedCtx, interruptCtx context.Context) (in
 	// If interruptCtx is already canceled, this is the final attempt to learn the outcome, and gets the
 	// minimum timeout. An attempt with the minimum timeout is never interrupted.
 	if timeout == minCommitTimeout || interruptCtx.Err() != nil {
-		timeout, interruptCtx = minCommitTimeout, detachedCtx
+		timeout = minCommitTimeout
+		interruptCtx = detachedCtx
 	}
 	try, cancel := context.WithTimeout(interruptCtx, timeout)
 	defer cancel()
@@ -210,7 +212,8 @@ func (txn *txnAttempt) failWithUnknownOutcome(ctx context.Context, err error) er
 func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err error, isCutShort bool) bool {
 	transient, fromServer := classifyTransientError(err)
 	if isCutShort {
-		transient, fromServer = true, false
+		transient = true
+		fromServer = false
 	}
 	switch {
 	case !transient, errors.Is(err, mongostore.ErrUnknownOutcome):
@@ -224,7 +227,8 @@ func (txn *txnAttempt) shouldRetryAfterCallbackError(ctx context.Context, err er
 	}
 	abortErr := txn.sendAbort(ctx, abortWaitAfterCtxDone)
 	if abortErr != nil && !mongox.HasCode(abortErr, codeTransactionNotStarted) {
-		if txn.consecutiveNetworkErrors = 0; mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
+		txn.consecutiveNetworkErrors = 0
+		if mongox.HasCode(abortErr, mongox.CodeNoSuchTransaction) {
 			mongox.AbortInDriverOnly(ctx, txn.session)
 		}
 		return true
@@ -243,7 +247,8 @@ func isRetryableReadError(err error) bool {
 // classifyTransientError reports whether err, or any error that it wraps, allows retrying the transaction.
 // fromServer is false if one of those errors may be due to a network failure.
 func classifyTransientError(err error) (transient, fromServer bool) {
-	transient, fromServer = mongox.IsOverloaded(err), true
+	transient = mongox.IsOverloaded(err)
+	fromServer = true
 	walkErrors(err, func(err error) {
 		if isTransientError(err) {
 			transient = true

@@ -55,7 +55,8 @@ func (p *poller) find(ctx context.Context, routing sharding.Routing, q sharding.
 	}
 	ctx, cancel := p.store.withOpTimeout(ctx)
 	defer cancel()
-	if docs, partial, err = routing.Poll(ctx, q); partial {
+	docs, partial, err = routing.Poll(ctx, q)
+	if partial {
 		p.skippedShard.Store(true)
 	}
 	return docs, partial, err

@@ -70,7 +70,8 @@ func (s *Store) purgeDeliveries(ctx context.Context, opts PurgeOptions, extraFil
 		}
 		finished := slices.Concat(extraFilter, kv("status", status, "finished_at", kv("$lt", before)))
 		n, err := s.purgeMatchingDeliveries(ctx, finished, cmp.Or(opts.Batch, defaultPurgeBatchSize))
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, wrapErr("purge", err)
 		}
 	}
@@ -85,7 +86,8 @@ func (s *Store) purgeMatchingDeliveries(ctx context.Context, finishedFilter bson
 		if err != nil || len(docs) == 0 {
 			return total, err
 		}
-		chunk, bytes := docs, 0
+		chunk := docs
+		bytes := 0
 		if i := slices.IndexFunc(docs, func(doc bson.Raw) bool { bytes += len(doc); return bytes > maxPurgeBatchBytes }); i >= 0 {
 			chunk = docs[:max(i, 1)]
 		}
@@ -97,7 +99,8 @@ func (s *Store) purgeMatchingDeliveries(ctx context.Context, finishedFilter bson
 			n, err = s.purgeBatch(ctx, append(kv("_id", inOperatorCondition(ids)), finishedFilter...), setOf(stringFieldValues(chunk, "event_id")))
 			return err
 		})
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, err
 		}
 		s.deleteUnusedSequenceCounters(ctx, setOf(stringFieldValues(chunk, "key")))
@@ -122,9 +125,11 @@ func (s *Store) purgeBatch(ctx context.Context, deliveries bson.D, events map[st
 	if err != nil {
 		return 0, err
 	}
-	deliveryIDs, surviving := []string{}, make(map[string]bool)
+	deliveryIDs := []string{}
+	surviving := make(map[string]bool)
 	for _, doc := range docs {
-		id, handlers := rawbson.String(doc.Lookup("_id")), asStrings(doc.Lookup("handlers"))
+		id := rawbson.String(doc.Lookup("_id"))
+		handlers := asStrings(doc.Lookup("handlers"))
 		if len(handlers) == 0 {
 			surviving[id] = true // keep an event whose handler list is damaged, because it may still have deliveries
 		}
@@ -208,7 +213,8 @@ func (b *Bus) purgeDeliveriesPastRetention(ctx context.Context, handlers []strin
 	opts := b.purgeOptions()
 	for _, handler := range handlers {
 		n, err := b.store.purgeDeliveries(ctx, opts, kv("handler", handler))
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, err
 		}
 	}

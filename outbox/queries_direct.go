@@ -59,12 +59,15 @@ func (q directQueries) readKeyQueuesAtOneTime(
 	ctx context.Context, keyed []storedDelivery, unkeyed bson.D,
 ) (map[string]*keyQueueSnapshot, error) {
 	names, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
-	from, commands := q.deliveriesWithSnapshotRead, keyQueueCommands(names)
+	from := q.deliveriesWithSnapshotRead
+	commands := keyQueueCommands(names)
 	if unkeyed != nil {
 		if len(commands) == 0 {
-			from, commands = q.deliveries, [][]bson.A{nil}
+			from = q.deliveries
+			commands = [][]bson.A{nil}
 		}
-		commands[0], snapshots[""] = append(commands[0], bson.A{kv("$match", unkeyed)}), &keyQueueSnapshot{}
+		commands[0] = append(commands[0], bson.A{kv("$match", unkeyed)})
+		snapshots[""] = &keyQueueSnapshot{}
 	}
 	return snapshots, q.runKeyQueueCommands(ctx, from, commands, snapshots)
 }

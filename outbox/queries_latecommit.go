@@ -166,7 +166,8 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 		_, err := q.findPrevious(ctx, d)
 		return err
 	})
-	active, waiting := rawbson.String(previous.Lookup("active_lane")), rawbson.String(previous.Lookup("waiting_lane"))
+	active := rawbson.String(previous.Lookup("active_lane"))
+	waiting := rawbson.String(previous.Lookup("waiting_lane"))
 	return active == d.keyQueueName || waiting == d.keyQueueName, err
 }
 
@@ -199,7 +200,8 @@ func (s *expiringSet) add(name string, d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if maps.DeleteFunc(s.until, func(_ string, until time.Time) bool { return until.Before(now) }); s.until == nil {
+	maps.DeleteFunc(s.until, func(_ string, until time.Time) bool { return until.Before(now) })
+	if s.until == nil {
 		s.until = map[string]time.Time{}
 	}
 	s.until[name] = now.Add(d)

@@ -50,7 +50,8 @@ func (q *routerQueries) omitUnavailable(ctx context.Context, p *poller, due []st
 	if err != nil || !partial {
 		return due, err
 	}
-	stored, now := indexDocsByID(docs), q.now()
+	stored := indexDocsByID(docs)
+	now := q.now()
 	var unavailable []deliveryRef
 	due = slices.DeleteFunc(due, func(d storedDelivery) bool {
 		if stored[d.eventID] == nil {

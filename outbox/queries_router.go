@@ -29,7 +29,8 @@ type routerQueries struct {
 // locate first queries for the deliveries that have a token in tokens, and skips shards that do not answer. A worker can
 // therefore finish its delivery while another shard is down. The query for the remaining IDs needs every shard.
 func (q *routerQueries) locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error) {
-	fields, holders := kv(shardKeyField, 1, "token", 1), make(map[string]deliveryRef, len(tokens))
+	fields := kv(shardKeyField, 1, "token", 1)
+	holders := make(map[string]deliveryRef, len(tokens))
 	addHolders := func(docs []bson.Raw) {
 		for _, doc := range docs {
 			ref := refOf(doc)
@@ -153,7 +154,9 @@ type findInGroups func(groups []string, limit int) ([]bson.Raw, error)
 func firstOfEachGroup(ctx context.Context, field string, groups []string, find findInGroups) (first []bson.Raw, err error) {
 	for _, size := range []int{maxGroupsPerFind, 1} {
 		chunks := slices.Collect(slices.Chunk(groups, size))
-		found, cutOff, errs := make([][]bson.Raw, len(chunks)), make([][]string, len(chunks)), make([]error, len(chunks))
+		found := make([][]bson.Raw, len(chunks))
+		cutOff := make([][]string, len(chunks))
+		errs := make([]error, len(chunks))
 		read := func(i int) { found[i], cutOff[i], errs[i] = firstOfGroupsInOneFind(field, chunks[i], find) }
 		if mongo.SessionFromContext(ctx) == nil {
 			wait.RunConcurrently(len(chunks), read)
@@ -162,7 +165,9 @@ func firstOfEachGroup(ctx context.Context, field string, groups []string, find f
 				read(i)
 			}
 		}
-		if first, groups = append(first, slices.Concat(found...)...), slices.Concat(cutOff...); cmp.Or(errs...) != nil {
+		first = append(first, slices.Concat(found...)...)
+		groups = slices.Concat(cutOff...)
+		if cmp.Or(errs...) != nil {
 			return first, cmp.Or(errs...)
 		}
 	}

@@ -83,7 +83,8 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context, p *poller) error {
 			return err
 		}
 		last := docs[len(docs)-1]
-		since, id := last.Lookup("suspect_since"), last.Lookup("_id")
+		since := last.Lookup("suspect_since")
+		id := last.Lookup("_id")
 		filter = kv("suspect_since", kv("$gte", since), "$or", bson.A{
 			kv("suspect_since", kv("$gt", since)), kv("suspect_since", since, "_id", kv("$gt", id)),
 		})
@@ -94,7 +95,8 @@ func (s *Store) repairFlaggedKeyQueues(ctx context.Context, p *poller) error {
 // waiting forever. An update keeps the flag if another write has set it again in the meantime.
 func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map[string]*keyQueueSnapshot) (models []mongo.WriteModel) {
 	// Group the deliveries by the flag's timestamp, so that each update can require an unchanged flag.
-	marks, groups := make(map[string]bson.RawValue), make(map[string][]bson.Raw)
+	marks := make(map[string]bson.RawValue)
+	groups := make(map[string][]bson.Raw)
 	for _, doc := range flagged {
 		// Keep the flag if the queue was stalled, so that the next repair checks it again. Also keep the flag while a worker
 		// holds a lease in the queue. That worker may have claimed its delivery before the flagged one was published. If it
@@ -102,7 +104,8 @@ func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map
 		if v := snapshots[rawbson.String(doc.Lookup("waiting_lane"))]; v == nil || !v.isStalled() && !v.hasLeasedDelivery() {
 			mark := doc.Lookup("suspect_since")
 			bytes := string(mark.Value)
-			marks[bytes], groups[bytes] = mark, append(groups[bytes], doc)
+			marks[bytes] = mark
+			groups[bytes] = append(groups[bytes], doc)
 		}
 	}
 	for bytes, mark := range marks {
@@ -119,7 +122,8 @@ func (s *Store) buildUpdatesToClearRepairFlags(flagged []bson.Raw, snapshots map
 // them. Each call checks the next page of "handler:key" queues. After the last page, calls do nothing until
 // fullScanForStalledKeysInterval has passed.
 func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) error {
-	r, interval := &s.stallRepair, fullScanForStalledKeysInterval
+	r := &s.stallRepair
+	interval := fullScanForStalledKeysInterval
 	if r.scanSkippedShard {
 		interval = partialScanRepeatDelay
 	}
@@ -137,7 +141,8 @@ func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) er
 	if err := s.unblockStalledKeyQueues(ctx, keyQueues); err != nil {
 		return err
 	}
-	if r.resumeScanAfterHandlerAndKey = ""; more {
+	r.resumeScanAfterHandlerAndKey = ""
+	if more {
 		r.resumeScanAfterHandlerAndKey = keyQueues[len(keyQueues)-1]
 	}
 	return nil

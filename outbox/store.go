@@ -116,7 +116,8 @@ func majorityWriteConcern() *writeconcern.WriteConcern {
 }
 
 func (c Config) withDefaults() (Config, error) {
-	c.Database, c.Prefix = cmp.Or(c.Database, "harel"), cmp.Or(c.Prefix, "outbox_")
+	c.Database = cmp.Or(c.Database, "harel")
+	c.Prefix = cmp.Or(c.Prefix, "outbox_")
 	if c.Clock == nil {
 		c.Clock = systemClock{}
 	}

@@ -199,7 +199,8 @@ func (o *SubscribeOptions) validateAndSetDefaults() error {
 	case o.Timeout > maxLeaseDuration/2:
 		return invalid("SubscribeOptions.Timeout", "must be at most half a year")
 	}
-	o.Concurrency, o.StuckAfter = cmp.Or(o.Concurrency, 4), cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
+	o.Concurrency = cmp.Or(o.Concurrency, 4)
+	o.StuckAfter = cmp.Or(o.StuckAfter, runner.DefaultStuckAfter)
 	if o.Transactional {
 		o.Timeout = cmp.Or(o.Timeout, defaultTxnHandlerTimeout)
 	}

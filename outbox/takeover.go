@@ -99,7 +99,8 @@ func (s *Store) findLockedDeliveriesOneByOne(ctx context.Context, refs []deliver
 	found.unlockedIDs = make(map[string]bool, len(refs))
 	began := s.wallClock()
 	for chunk := range slices.Chunk(refs, maxConcurrentLockChecks) {
-		locked, errs := make([]bool, len(chunk)), make([]error, len(chunk))
+		locked := make([]bool, len(chunk))
+		errs := make([]error, len(chunk))
 		wait.RunConcurrently(len(chunk), func(i int) { locked[i], errs[i] = s.isAnyDeliveryLocked(ctx, chunk[i:i+1]) })
 		for i, id := range mapSlice(chunk, refID) {
 			switch {
@@ -171,7 +172,8 @@ func (l *lockedDeliveryTracker) recordLocked(ids []string, pause time.Duration) 
 		l.lockedIDs = map[string]bool{}
 	}
 	maps.Copy(l.lockedIDs, setOf(ids))
-	l.lockDetectionCount, l.skipUntil = l.lockDetectionCount+1, time.Now().Add(pause)
+	l.lockDetectionCount++
+	l.skipUntil = time.Now().Add(pause)
 }
 
 // resetIfSkipPeriodEnded lets claims try the skipped deliveries again once skipUntil has passed.
@@ -184,9 +186,11 @@ func (l *lockedDeliveryTracker) resetIfSkipPeriodEnded() {
 		// Claims have been skipping every expired lease (see shouldSkip). Reset the count, but keep lockedIDs for one more
 		// period. If lockedIDs were cleared too, claims would block on the same locked deliveries again, and might never reach
 		// the expired leases that are not locked.
-		l.lockDetectionCount, l.skipUntil = 0, now.Add(lockedDeliveryRetryDelay)
+		l.lockDetectionCount = 0
+		l.skipUntil = now.Add(lockedDeliveryRetryDelay)
 	default:
-		l.lockDetectionCount, l.lockedIDs = 0, nil
+		l.lockDetectionCount = 0
+		l.lockedIDs = nil
 	}
 }
 

@@ -81,7 +81,8 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 	shared := &txnSession{store: s}
 	defer shared.endSession(ctx)
 	for ctx.Err() == nil {
-		txn, began := newTxnAttempt(shared), time.Now()
+		txn := newTxnAttempt(shared)
+		began := time.Now()
 		switch retry, err := txn.runAndCommit(ctx, fn); {
 		case err == nil:
 			txn.runCommitHooks()
@@ -127,7 +128,9 @@ func (r *txnSession) startTransaction(ctx context.Context) (err error) {
 // endSession ends the session, after any background abort has finished.
 func (r *txnSession) endSession(ctx context.Context) {
 	ctx = context.WithoutCancel(ctx)
-	switch session, aborted := r.session, r.backgroundAbortDone; {
+	session := r.session
+	aborted := r.backgroundAbortDone
+	switch {
 	case aborted != nil:
 		go func() {
 			<-aborted
@@ -301,7 +304,8 @@ func (s *Store) readServerInfo(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.chooseTopology(server); server.Standalone || !server.SupportsSessions {
+	s.chooseTopology(server)
+	if server.Standalone || !server.SupportsSessions {
 		return ErrNoTransactions
 	}
 	s.serverInfo.Store(&server)

@@ -21,7 +21,8 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	if len(handlers) == 0 {
 		return
 	}
-	interval, delay := minPollInterval, minPollInterval
+	interval := minPollInterval
+	delay := minPollInterval
 	var backoff mongox.Backoff
 	for b.waitForPoll(ctx, delay) {
 		b.store.repairStalledKeyQueuesIfDue(ctx)
@@ -35,7 +36,8 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 			b.rateLimitedLog.Warn("outbox: a shard did not answer in time; delivering the work on the other shards", "collection", b.store.deliveries.Name())
 		}
 		delay = backoff.Delay(err, max(next.Sub(b.store.now()), time.Millisecond))
-		if b.store.wakeLocalHandlers(setOf(due), false); len(due) > 0 {
+		b.store.wakeLocalHandlers(setOf(due), false)
+		if len(due) > 0 {
 			interval = min(minPollInterval, b.cfg.PollEvery)
 			delay = min(delay, interval)
 		}
@@ -73,7 +75,8 @@ func (s *Store) wakeLocalHandlers(handlers map[string]bool, notifyIfDelayed bool
 	for sub := range s.runningSubscriptions.Range {
 		if sub := sub.(*subscription); handlers[sub.handlerID] {
 			if !sub.runner.Busy() {
-				if awake++; notifyIfDelayed {
+				awake++
+				if notifyIfDelayed {
 					sub.runner.NotifyIfDelayed(time.Now())
 				}
 			}

@@ -55,7 +55,10 @@ func measureNoop(ctx context.Context, groups []rowGroup, peers []peer) (*NoopRes
 }
 
 func (b *noopBench) run(ctx context.Context) (samples, error) {
-	const smokeJobs, warmUpDivisor = 3, 8
+	const (
+		smokeJobs     = 3
+		warmUpDivisor = 8
+	)
 	size := func(n int) int { return n }
 	if b.short {
 		size = func(n int) int { return min(n, smokeJobs) }

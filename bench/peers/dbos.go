@@ -56,7 +56,10 @@ func (d *dbosEngine) Close() {
 	d.pool.Close()
 }
 
-const appName, fiveStepName = "peers", "ship"
+const (
+	appName      = "peers"
+	fiveStepName = "ship"
+)
 
 // newRuntime returns a DBOS context that is ready for Launch. Each job calls started.
 func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Context, error) {

@@ -77,7 +77,8 @@ func (s *delayedSet) start(ctx context.Context) (uri string, err error) {
 		if err != nil {
 			return "", err
 		}
-		s.proxies, hosts = append(s.proxies, proxy), append(hosts, proxy.addr())
+		s.proxies = append(s.proxies, proxy)
+		hosts = append(hosts, proxy.addr())
 	}
 	if err := mongod.InitiateAt(ctx, s.members[0].URI(), hosts...); err != nil {
 		return "", err

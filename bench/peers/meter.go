@@ -45,7 +45,8 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 	if err != nil {
 		return err
 	}
-	start, commandsBefore := time.Now(), m.commands.Load()
+	start := time.Now()
+	commandsBefore := m.commands.Load()
 	if err := run(); err != nil {
 		return err
 	}
@@ -74,7 +75,8 @@ func (m *meter) measureOne(ctx context.Context, call func(context.Context) error
 // measureSustained is like Measure for a run that counts its jobs in finished. It also records the first period, which
 // ends early if run does.
 func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration, finished *atomic.Int64, run func() error) error {
-	first, before := &meter{server: m.server}, finished.Load()
+	first := &meter{server: m.server}
+	before := finished.Load()
 	err := m.Measure(ctx, func() error {
 		var running errgroup.Group
 		err := first.Measure(ctx, func() error {
@@ -90,7 +92,8 @@ func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration,
 		return err
 	})
 	if first.jobs > 0 {
-		m.result.FirstRate, m.result.FirstCPU = 1e6/first.result.Time, first.result.CPU
+		m.result.FirstRate = 1e6 / first.result.Time
+		m.result.FirstCPU = first.result.CPU
 	}
 	return err
 }
@@ -108,7 +111,8 @@ func (m *meter) usage(ctx context.Context) (usage, error) {
 		if err != nil {
 			return u, err
 		}
-		u.cpu, u.clientCPU = u.cpu+cpu, u.clientCPU+cpu
+		u.cpu += cpu
+		u.clientCPU += cpu
 	}
 	return u, nil
 }

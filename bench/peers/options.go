@@ -48,7 +48,8 @@ func noopBenchFromEnv(groups []rowGroup, peers []peer) (b *noopBench, err error)
 	if groups, b.peers, err = selectPeers(groups, peers, os.Getenv("BENCH_PEERS")); err != nil {
 		return nil, err
 	}
-	if b.groups = selectRows(groups, os.Getenv("BENCH")); len(b.groups) == 0 {
+	b.groups = selectRows(groups, os.Getenv("BENCH"))
+	if len(b.groups) == 0 {
 		return nil, fmt.Errorf("no row of the selected peers starts with BENCH=%q", os.Getenv("BENCH"))
 	}
 	return b, nil
@@ -82,12 +83,14 @@ func selectRows(groups []rowGroup, prefix string) (selected []rowGroup) {
 	for _, g := range groups {
 		for _, r := range g.rows {
 			if strings.HasPrefix(r.name, prefix) {
-				wanted[r.name], wanted[r.needs] = true, true
+				wanted[r.name] = true
+				wanted[r.needs] = true
 			}
 		}
 	}
 	for _, g := range groups {
-		if g.rows = slices.DeleteFunc(g.rows, func(r rowSpec) bool { return !wanted[r.name] }); len(g.rows) > 0 {
+		g.rows = slices.DeleteFunc(g.rows, func(r rowSpec) bool { return !wanted[r.name] })
+		if len(g.rows) > 0 {
 			selected = append(selected, g)
 		}
 	}

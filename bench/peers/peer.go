@@ -70,7 +70,8 @@ var (
 
 //nolint:unused // called by a file that scripts/build-bench generates
 func registerBase(revision string, open engineOpener) {
-	baseRevision, engineOpeners[baseName] = revision, open
+	baseRevision = revision
+	engineOpeners[baseName] = open
 }
 
 //nolint:unused // called by a file that scripts/build-bench generates

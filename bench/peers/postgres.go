@@ -82,7 +82,8 @@ func (p *postgresServer) start(ctx context.Context, binaries string, create, set
 	}
 	defer func() { _ = log.Close() }() // the server has its own descriptor
 	p.cmd = command("postgres", args...)
-	p.cmd.Stdout, p.cmd.Stderr = log, log
+	p.cmd.Stdout = log
+	p.cmd.Stderr = log
 	if err := p.cmd.Start(); err != nil {
 		return err
 	}
@@ -179,7 +180,12 @@ func processTreeCPU(parent int) (time.Duration, error) {
 		pid := filepath.Base(filepath.Dir(path))
 		_, rest, _ := strings.Cut(string(text), ") ") // skip the PID and the command name
 		fields := strings.Fields(rest)
-		const ppid, utime, cutime, last = 1, 11, 13, 15
+		const (
+			ppid   = 1
+			utime  = 11
+			cutime = 13
+			last   = 15
+		)
 		if len(fields) < last || pid != strconv.Itoa(parent) && fields[ppid] != strconv.Itoa(parent) {
 			continue
 		}

@@ -64,7 +64,8 @@ func formatTable(headings []string, lines [][]string) string {
 	var shownHeadings []string
 	for i, heading := range headings {
 		if slices.ContainsFunc(lines, func(cells []string) bool { return cells[i] != "" }) {
-			shown, shownHeadings = append(shown, i), append(shownHeadings, heading)
+			shown = append(shown, i)
+			shownHeadings = append(shownHeadings, heading)
 		}
 	}
 	t := markdown.NewTable(shownHeadings...)

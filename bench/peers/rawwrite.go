@@ -43,7 +43,8 @@ func (m *mongoServer) openRawWriter(_ context.Context, uri string) (func(context
 	if err != nil {
 		return nil, nil, err
 	}
-	coll, payload := db.Collection("raw"), rawPayload()
+	coll := db.Collection("raw")
+	payload := rawPayload()
 	return func(ctx context.Context) error {
 		_, err := coll.InsertOne(ctx, bson.D{{Key: "_id", Value: rand.Text()}, {Key: "payload", Value: payload}})
 		return err

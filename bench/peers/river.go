@@ -51,10 +51,14 @@ func (r *riverEngine) newClient(workers *river.Workers) (*river.Client[pgx.Tx], 
 	maxWorkers := 100 // river has no default, and its documentation uses this value
 	switch {
 	case r.settings.IsTuned: // as in river's own benchmark
-		maxWorkers, config.FetchCooldown, config.FetchPollInterval = 2_000, 2*time.Millisecond, 20*time.Millisecond
+		maxWorkers = 2_000
+		config.FetchCooldown = 2 * time.Millisecond
+		config.FetchPollInterval = 20 * time.Millisecond
 	case r.settings.Workers != 0:
 		// river fetches only as many jobs as it has free workers, so its default intervals would leave workers idle.
-		maxWorkers, config.FetchCooldown, config.FetchPollInterval = r.settings.Workers, river.FetchCooldownMin, river.FetchPollIntervalMin
+		maxWorkers = r.settings.Workers
+		config.FetchCooldown = river.FetchCooldownMin
+		config.FetchPollInterval = river.FetchPollIntervalMin
 	}
 	if workers != nil {
 		config.Queues = map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: maxWorkers}}

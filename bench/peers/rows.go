@@ -145,7 +145,8 @@ const stepsRow = "steps"
 
 func concurrentFlowRows() []rowSpec {
 	rows := flowRows("flow/concurrent", jobs.Concurrency, jobCounts{1_500, 1_500, 0, 750})
-	rows[0].needs, rows[0].baselines = stepsRow, map[string]string{stepsRow: mongostoreName}
+	rows[0].needs = stepsRow
+	rows[0].baselines = map[string]string{stepsRow: mongostoreName}
 	return rows
 }
 

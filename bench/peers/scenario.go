@@ -45,7 +45,10 @@ func mixedJobs(n int) []time.Duration {
 
 // shortened returns a small, fast version of the scenario for smoke runs.
 func (s scenario) shortened() scenario {
-	const jobs, speedup = 40, 20
+	const (
+		jobs    = 40
+		speedup = 20
+	)
 	s.jobs = slices.Clone(s.jobs[:jobs])
 	for i := range s.jobs {
 		s.jobs[i] /= speedup

@@ -17,7 +17,8 @@ type slowPlan struct {
 }
 
 func slowPlanFromEnv() (slowPlan, error) {
-	prefix, short := os.Getenv("BENCH"), os.Getenv("BENCH_SHORT") != ""
+	prefix := os.Getenv("BENCH")
+	short := os.Getenv("BENCH_SHORT") != ""
 	rounds, err := roundsFromEnv(slowRounds)
 	if err != nil {
 		return slowPlan{}, err

@@ -51,7 +51,8 @@ func (s sustainedPlan) shouldWriteResults() bool {
 
 // groups returns the rows of `make bench/peers SUITE=sustained`. Their job counts only select the peers.
 func (s sustainedPlan) groups() []rowGroup {
-	withRiver, withDBOS := jobCounts{mongostore: 1, base: 1, river: 1}, jobCounts{mongostore: 1, base: 1, dbos: 1}
+	withRiver := jobCounts{mongostore: 1, base: 1, river: 1}
+	withDBOS := jobCounts{mongostore: 1, base: 1, dbos: 1}
 	return []rowGroup{{defaultSelector, nil, []rowSpec{
 		{name: "sustained/relay", run: serviceRow(openJobService, s.measureLoad), jobs: withRiver, duration: s.duration},
 		{name: "sustained/flow", run: s.runWorkflows, jobs: withDBOS, duration: s.duration},

@@ -19,7 +19,8 @@ type backlogTrial struct {
 
 // startWorker starts a worker on a database that holds backlog jobs.
 func (t *backlogTrial) startWorker(ctx context.Context, backlog int64) (stop func(), err error) {
-	t.stored, t.starts = backlog, make(chan time.Time, 1)
+	t.stored = backlog
+	t.starts = make(chan time.Time, 1)
 	var started atomic.Int64
 	return t.service.StartWorker(ctx, func() {
 		if started.Add(1) > backlog {
@@ -95,6 +96,8 @@ func (s sustainedPlan) measureBacklog(ctx context.Context, service jobs.Service,
 			return err
 		}
 	}
-	m.result.NormalDelay, m.result.DelayAfter, m.result.DelayLater = normal, delays[0], delays[2]
+	m.result.NormalDelay = normal
+	m.result.DelayAfter = delays[0]
+	m.result.DelayLater = delays[2]
 	return verifyFinished(ctx, service, &t.finished, t.stored)
 }

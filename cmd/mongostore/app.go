@@ -69,13 +69,16 @@ func (a *app) readEnvironment() {
 	if a.getenv(a.uriSource) == "" {
 		a.uriSource = "MONGODB_URI"
 	}
-	a.uri, a.dbName = a.getenv(a.uriSource), a.getenv("MONGOSTORE_DB")
-	a.configPrefix, a.outboxPrefix = a.getenv("MONGOSTORE_PREFIX"), a.getenv("MONGOSTORE_OUTBOX_PREFIX")
+	a.uri = a.getenv(a.uriSource)
+	a.dbName = a.getenv("MONGOSTORE_DB")
+	a.configPrefix = a.getenv("MONGOSTORE_PREFIX")
+	a.outboxPrefix = a.getenv("MONGOSTORE_OUTBOX_PREFIX")
 	a.queueName = a.getenv("MONGOSTORE_QUEUE")
 }
 
 func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string) error {
-	a.line.cmd, a.line.flags = cmd, a.globalFlagSet(cmd.name)
+	a.line.flags = a.globalFlagSet(cmd.name)
+	a.line.cmd = cmd
 	act := cmd.defineFlags(a.line.flags)
 	_, err := a.line.parse(words)
 	if err == nil && a.showsVersion {

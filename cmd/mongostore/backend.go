@@ -163,7 +163,9 @@ func (e pendingOrDeadEntry) deliveryState(a *app) string {
 
 // print writes the entry's ID and summary, on two lines if the terminal is too narrow, followed by its error.
 func (e pendingOrDeadEntry) print(a *app) {
-	id, separator, summary := shellQuoteID(e.ID), "  ", e.statusSummary(a)
+	id := shellQuoteID(e.ID)
+	separator := "  "
+	summary := e.statusSummary(a)
 	if a.terminalColumns > 0 && utf8.RuneCountInString(id+separator+summary) > a.terminalColumns {
 		separator = "\n    "
 	}

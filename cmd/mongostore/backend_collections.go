@@ -30,8 +30,10 @@ type collectionNames struct {
 
 // selectStore selects the queue a.queueName if useFlow is true, and otherwise the execution store. It sets a.names.
 func (a *app) selectStore(useFlow bool) {
-	a.useFlow, a.outboxPrefix = useFlow, cmp.Or(a.outboxPrefix, "outbox_")
-	p, o := a.configPrefix, a.outboxPrefix
+	a.useFlow = useFlow
+	a.outboxPrefix = cmp.Or(a.outboxPrefix, "outbox_")
+	p := a.configPrefix
+	o := a.outboxPrefix
 	if useFlow {
 		p += runformat.QueuePrefix(a.queueName)
 	}

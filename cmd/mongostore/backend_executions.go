@@ -46,11 +46,18 @@ func newEntry(source mongostore.Entry, attempts int) pendingOrDeadEntry {
 	e := pendingOrDeadEntry{ID: source.EntryID(), Execution: admin.ExecutionIDOf(source), Attempts: attempts, storeEntry: source}
 	switch source := source.(type) {
 	case mongostore.OutboxEntry:
-		e.Kind, e.Target, e.position = "event", source.TargetID, source.Seq
+		e.Kind = "event"
+		e.Target = source.TargetID
+		e.position = source.Seq
 	case mongostore.SpawnEntry:
-		e.Kind, e.Target, e.position = "child", source.ChildID, source.Seq
+		e.Kind = "child"
+		e.Target = source.ChildID
+		e.position = source.Seq
 	case mongostore.Timer:
-		e.Kind, e.Target, e.DueAt, e.position = "timer", source.Path, source.FireAt, source.FireAt.UnixMicro()
+		e.Kind = "timer"
+		e.Target = source.Path
+		e.DueAt = source.FireAt
+		e.position = source.FireAt.UnixMicro()
 	}
 	return e
 }
@@ -87,16 +94,23 @@ func entryFromStuckReport(s mongostore.Stuck) pendingOrDeadEntry {
 	e := newEntry(s.Entry, s.Attempts)
 	if s.EntryGone {
 		// The entry was removed while its handler was running, so only the execution can be shown.
-		e.ID, e.Kind = e.Execution, "execution"
+		e.ID = e.Execution
+		e.Kind = "execution"
 	}
-	e.Error, e.FailingSince, e.DueAt = s.LastError, s.Since, s.RetryAt
-	e.LeasedUntil, e.RunningSince, e.PausedAt = s.LeasedUntil, s.RunningSince, s.PausedAt
+	e.Error = s.LastError
+	e.FailingSince = s.Since
+	e.DueAt = s.RetryAt
+	e.LeasedUntil = s.LeasedUntil
+	e.RunningSince = s.RunningSince
+	e.PausedAt = s.PausedAt
 	return e
 }
 
 func entryFromDeadLetter(l mongostore.DeadLetter) pendingOrDeadEntry {
 	e := newEntry(l.Entry, l.Attempts)
-	e.Error, e.BuriedAt, e.DueAt = l.Cause, l.BuriedAt, time.Time{}
+	e.Error = l.Cause
+	e.BuriedAt = l.BuriedAt
+	e.DueAt = time.Time{}
 	return e
 }
 
@@ -123,7 +137,8 @@ func (x *executionBackend) deadLetters(ctx context.Context, filter deadLetterFil
 // entriesFromAllPages iterates over all pages that fetchPage returns, and converts each item to an entry.
 func entriesFromAllPages[T any](toEntry func(T) pendingOrDeadEntry, fetchPage func(cursor string) ([]T, string, error)) iter.Seq2[pendingOrDeadEntry, error] {
 	return func(yield func(pendingOrDeadEntry, error) bool) {
-		for cursor, more := "", true; more; more = cursor != "" {
+		cursor := ""
+		for more := true; more; more = cursor != "" {
 			items, after, err := fetchPage(cursor)
 			if err != nil {
 				yield(pendingOrDeadEntry{}, err)

@@ -28,7 +28,8 @@ func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x
 
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 	counts, err := r.engine.Stats(ctx)
-	s, stuck := r.describeStats(counts.Stats), r.app.withQueue("stuck")
+	s := r.describeStats(counts.Stats)
+	stuck := r.app.withQueue("stuck")
 	s.counts[0].description = "runs with pending work (due now or later)"
 	s.counts = append(s.counts,
 		namedStatistic{"retrying", counts.Retrying, "runs with a failing step, or blocked by a bug", stuck},

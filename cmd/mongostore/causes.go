@@ -59,7 +59,8 @@ func (all causeCounts) addToGroup(group, text, remedy string, failedAt time.Time
 		c = &errorCauseCount{Cause: text, Remedy: remedy}
 		all[group] = c
 	case c.Example == "" && c.Cause != text:
-		c.Cause, c.Example = group, c.Cause
+		c.Example = c.Cause
+		c.Cause = group
 	}
 	c.Count++
 	if failedAt.After(c.Last) {
@@ -101,7 +102,8 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 	}
 	return printItems(a, limit, emptyMessage, withoutErrors(counts.sorted()), func(c *errorCauseCount) {
 		a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 11+width))
-		if indent := strings.Repeat(" ", 11+width); c.Remedy != "" {
+		indent := strings.Repeat(" ", 11+width)
+		if c.Remedy != "" {
 			a.printf("%s-> %s\n", indent, wrapText(escapeLine(c.Remedy), indent+"   "))
 		}
 	})

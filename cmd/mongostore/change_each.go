@@ -67,7 +67,8 @@ func (s *changeSet) apply(ctx context.Context, c plannedChange) error {
 		return s.refusal
 	}
 	var done atomic.Int64
-	c.affectedCount, c.doneCount = int64(len(s.changes)), &done
+	c.affectedCount = int64(len(s.changes))
+	c.doneCount = &done
 	c.perform = func(ctx context.Context) (int64, error) {
 		for _, change := range s.changes {
 			if err := change(ctx); err == nil {
@@ -107,7 +108,8 @@ func (a *app) changeExecutions(ctx context.Context, ids []string, effect string,
 
 func (x *executionBackend) changeEach(ctx context.Context, ids []string, effect string, plan executionPlanner) error {
 	a := x.app
-	set, seen := &changeSet{app: a}, map[string]bool{}
+	set := &changeSet{app: a}
+	seen := map[string]bool{}
 	for _, id := range uniqueIDs(ids) {
 		in, err := x.inspectByExecutionOrEntryID(ctx, id)
 		switch {
@@ -186,7 +188,8 @@ func uniqueIDs(ids []string) (all []string) {
 	seen := make(map[string]bool, len(ids))
 	for _, id := range ids {
 		if !seen[id] {
-			seen[id], all = true, append(all, id)
+			seen[id] = true
+			all = append(all, id)
 		}
 	}
 	return all

@@ -30,7 +30,8 @@ func (a *app) connect(ctx context.Context) error {
 	if a.client != nil {
 		return nil
 	}
-	if a.uri = admin.TrimInvisible(a.uri); a.uri == "" {
+	a.uri = admin.TrimInvisible(a.uri)
+	if a.uri == "" {
 		return usageErrorf("no connection string: set MONGOSTORE_URI, MONGODB_URI or -uri; see `mongostore help`")
 	}
 	if _, given := a.line.given["uri"]; given {
@@ -103,7 +104,8 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 // checkStoreSelection rejects or warns of flags that may select another store than the user intends. An empty value
 // usually comes from an unset variable.
 func (a *app) checkStoreSelection() error {
-	cmd, line := a.line.cmd, &a.line
+	cmd := a.line.cmd
+	line := &a.line
 	if !cmd.opensBothStores {
 		a.warnOfIgnoredPrefix()
 	}
@@ -130,7 +132,9 @@ func (a *app) checkStoreSelection() error {
 
 // warnOfIgnoredPrefix warns if the only prefix on the command line belongs to the store that is not selected.
 func (a *app) warnOfIgnoredPrefix() {
-	switch executions, events := a.line.given["prefix"] != "", a.line.given["outbox-prefix"] != ""; {
+	executions := a.line.given["prefix"] != ""
+	events := a.line.given["outbox-prefix"] != ""
+	switch {
 	case a.useOutbox && executions && !events:
 		a.warnings = append(a.warnings, "-prefix is ignored with -outbox, which uses -outbox-prefix")
 	case !a.useOutbox && events && !executions:
@@ -156,7 +160,8 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	}
 	store, err := a.newExecutionBackend(ctx)
 	if err == nil {
-		a.openedStore, err = store, a.rejectAmbiguousLines(ctx)
+		err = a.rejectAmbiguousLines(ctx)
+		a.openedStore = store
 	}
 	return store, err
 }
@@ -170,7 +175,8 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 		err = a.verifyCollectionExists(ctx, a.names.deliveries, indexes.Deliveries)
 	}
 	if err == nil {
-		a.openedStore, err = store, a.rejectAmbiguousLines(ctx)
+		err = a.rejectAmbiguousLines(ctx)
+		a.openedStore = store
 	}
 	return store, err
 }

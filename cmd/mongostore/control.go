@@ -55,7 +55,8 @@ func (x *executionBackend) planRunChange(ctx context.Context, id string, c runCh
 	a := x.app
 	run, err := x.Inspect(ctx, id)
 	if c.createsRun && errors.Is(err, mongostore.ErrNotFound) {
-		run, err = &mongostore.Inspection{}, nil
+		run = &mongostore.Inspection{}
+		err = nil
 	}
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
@@ -131,7 +132,8 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
 	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
-		ids, name := args[:1], args[1]
+		ids := args[:1]
+		name := args[1]
 		readsIDs := slices.Contains(a.line.stdinIndex, 0)
 		switch err := cmp.Or(validateName("NAME", name), validateText("-key", *key)); {
 		case err != nil:
@@ -154,7 +156,8 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 	return runChange{
 		effectDescription: "get the signal " + shellQuoteID(name),
 		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
-			if id := run.Summary.ID; key != "" {
+			id := run.Summary.ID
+			if key != "" {
 				switch isRepeat, err := x.IsProcessed(ctx, id, key); {
 				case err != nil:
 					return err
@@ -271,7 +274,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 				if wait := x.explainWait(run); wait != "" {
 					a.logf("%s: %s", a.nameItem(run.Summary.ID), wait)
 				}
-				if id := run.Summary.ID; run.Summary.FinishedAt.IsZero() && stored.Cancel {
+				id := run.Summary.ID
+				if run.Summary.FinishedAt.IsZero() && stored.Cancel {
 					repeats[id] = needsNoChange(a.nameItem(id)+" has already been asked to stop", "")
 					if !a.changesConfirmed {
 						a.logf("%s", repeats[id])

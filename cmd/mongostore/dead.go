@@ -148,7 +148,8 @@ func (a *app) changeDeadLetters(
 		perform: func(ctx context.Context) (int64, error) {
 			for batch := range slices.Chunk(letters, 100) {
 				n, err := change(ctx, batch)
-				if done.Add(int64(n)); err != nil {
+				done.Add(int64(n))
+				if err != nil {
 					return done.Load(), err
 				}
 			}

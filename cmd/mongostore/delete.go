@@ -48,8 +48,11 @@ func rejectEntryIDs(ids []string, plan executionPlanner) executionPlanner {
 }
 
 func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, error) {
-	a, s := x.app, in.Summary
-	name, pending, dead := a.nameItem(s.ID), pendingEntries(in), deadEntries(in)
+	a := x.app
+	s := in.Summary
+	name := a.nameItem(s.ID)
+	pending := pendingEntries(in)
+	dead := deadEntries(in)
 	remove := func(ctx context.Context, id string) error { return x.Delete(ctx, id, s.Version) }
 	conflict := cannotChange(name+" has changed meanwhile, and was not deleted", "run the command again")
 	switch {

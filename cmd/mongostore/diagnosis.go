@@ -79,7 +79,8 @@ func diagnoseConnectionError(err error) serverDiagnosis {
 		return serverDiagnosis{state, fix, true}
 	}
 	var closed *closedError
-	isClosed, cause := errors.As(err, &closed), rootCauseText(err)
+	isClosed := errors.As(err, &closed)
+	cause := rootCauseText(err)
 	switch {
 	case errors.As(err, new(tls.RecordHeaderError)), isClosed && closed.usesTLS && !closed.hasAnswered:
 		return serverDiagnosis{state: "does not use TLS, or refused the connection: " + cause, fix: "check the port, or set tls=false and remove the other TLS options"}

@@ -67,7 +67,8 @@ func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendi
 			a.logf("without %s, children of %s may keep running; cancel them yourself", shellQuoteID(e.ID), a.nameItem(e.Execution))
 			continue
 		}
-		problem, resume := "cannot discard "+shellQuoteID(e.ID)+", because ", "use "+a.suggest("resume", e.Execution)
+		problem := "cannot discard " + shellQuoteID(e.ID) + ", because "
+		resume := "use " + a.suggest("resume", e.Execution)
 		switch waiting, isParent, err := r.RunThatNeedsEntriesOf(ctx, run); {
 		case err != nil:
 			return err

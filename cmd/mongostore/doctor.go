@@ -175,7 +175,8 @@ func (x *checkup) runChecks(ctx context.Context, onlyPerQueue bool) error {
 		if x.skipRemainingChecks || onlyPerQueue && c.scope != perQueue {
 			continue
 		}
-		if x.currentQueue = nil; x.useFlow && c.scope == perQueue {
+		x.currentQueue = nil
+		if x.useFlow && c.scope == perQueue {
 			x.currentQueue = &x.queueName
 		}
 		if err := x.runCheck(ctx, c.name, c.run); err != nil {
@@ -269,8 +270,10 @@ func (x *checkup) printPassedChecks() {
 	var suffixes []string
 	names := map[string][]string{}
 	for _, f := range x.findings {
-		if suffix := f.queueSuffix(); f.Level == severityOK && f.Problem == "" {
-			suffixes, names[suffix] = append(suffixes, suffix), append(names[suffix], f.Check)
+		suffix := f.queueSuffix()
+		if f.Level == severityOK && f.Problem == "" {
+			suffixes = append(suffixes, suffix)
+			names[suffix] = append(names[suffix], f.Check)
 		}
 	}
 	for _, suffix := range slices.Compact(suffixes) {

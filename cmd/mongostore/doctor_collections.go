@@ -48,7 +48,8 @@ func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 
 // readCollections sets x.collections, x.forbidden and x.knowsOnlyNames.
 func (x *checkup) readCollections(ctx context.Context) error {
-	x.collections, x.forbidden = map[string]*mongo.CollectionSpecification{}, map[string]bool{}
+	x.collections = map[string]*mongo.CollectionSpecification{}
+	x.forbidden = map[string]bool{}
 	found, err := x.database.ListCollectionSpecifications(ctx, bson.D{})
 	for i := range found {
 		x.collections[found[i].Name] = &found[i]
@@ -73,7 +74,8 @@ func (x *checkup) readCollections(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if x.forbidden[name] = state == collectionForbidden; state == collectionPresent {
+		x.forbidden[name] = state == collectionForbidden
+		if state == collectionPresent {
 			names = append(names, name)
 		}
 	}

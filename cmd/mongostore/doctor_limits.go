@@ -59,7 +59,8 @@ func (x *checkup) reportLimitFindings(all []limits.Finding) {
 	longWaits := 0
 	for _, f := range all {
 		if f.Kind == limits.LongWait {
-			if longWaits++; longWaits > maxLongWaits {
+			longWaits++
+			if longWaits > maxLongWaits {
 				continue
 			}
 		}
@@ -101,7 +102,8 @@ func (x *checkup) describeLimitFinding(f limits.Finding) (problem, fix string) {
 	case limits.IdleSlots:
 		problem, fix = x.describeIdleHolders(f.Idle)
 	}
-	if problem += " of " + limit; f.IsProblem {
+	problem += " of " + limit
+	if f.IsProblem {
 		problem += ", and other runs cannot start until a slot is free"
 	}
 	return problem, fix

@@ -31,7 +31,8 @@ func checkLinearizableReads(ctx context.Context, x *checkup) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	delays, errs := make([]time.Duration, len(probes)), make([]error, len(probes))
+	delays := make([]time.Duration, len(probes))
+	errs := make([]error, len(probes))
 	wait.RunConcurrently(len(probes), func(i int) { delays[i], errs[i] = x.measureLinearizableReadDelay(ctx, probes[i]) })
 	for i, p := range probes {
 		shard := "a shard"

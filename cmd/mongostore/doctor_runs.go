@@ -58,7 +58,8 @@ func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 
 // reportBlockedRuns adds a finding for g. fix is the start of the advice, and the function appends the commands that retry or end the runs.
 func (x *checkup) reportBlockedRuns(g *failureGroup, fix string) {
-	if fix += g.suggestRetry(x.app); !g.example.IsSchedule() {
+	fix += g.suggestRetry(x.app)
+	if !g.example.IsSchedule() {
 		fix += ", or end a run without undoing its effects, as in " + x.suggest("terminate -yes", g.example.ID)
 	}
 	x.addFinding(severityBad, pluralize(g.count, "run is", "runs are")+" blocked by a bug"+g.describe(x.app), fix)
@@ -72,8 +73,10 @@ type failureGroup struct {
 }
 
 func (g *failureGroup) add(row runquery.Row) {
-	if g.count++; g.count == 1 {
-		g.example, g.causes = row, causeCounts{}
+	g.count++
+	if g.count == 1 {
+		g.example = row
+		g.causes = causeCounts{}
 	} else if g.example.IsSchedule() {
 		g.example = row
 	}
@@ -94,7 +97,8 @@ func (g *failureGroup) suggestRetry(a *app) string {
 }
 
 func (g *failureGroup) describe(a *app) string {
-	example, causes := shellQuoteID(g.example.ID)+", for "+a.formatAge(g.example.Failure.Since), g.causes.sorted()
+	example := shellQuoteID(g.example.ID) + ", for " + a.formatAge(g.example.Failure.Since)
+	causes := g.causes.sorted()
 	if g.count > 1 {
 		example = "such as " + example
 	}

@@ -26,7 +26,8 @@ func checkPrimaryReachable(ctx context.Context, x *checkup) error {
 		server, err = mongox.Hello(ctx, x.client)
 		x.isRouter = server.Router
 	}
-	if x.skipRemainingChecks = err != nil; err != nil {
+	x.skipRemainingChecks = err != nil
+	if err != nil {
 		return err
 	}
 	return x.checkMemberIsPrimary(ctx)
@@ -124,14 +125,16 @@ func checkPrivileges(ctx context.Context, x *checkup) error {
 		return err // no user is logged in, yet the previous check could see a store, so the server has no access control
 	}
 	var lacking []string
-	canRead, canWrite := true, false
+	canRead := true
+	canWrite := false
 	for _, coll := range x.requiredCollections() {
 		for _, action := range []string{"find", "insert", "update", "remove"} {
 			has := slices.ContainsFunc(user.Privileges, func(p privilege) bool { return p.allows(x.dbName, coll, action) })
 			if !has {
 				lacking = append(lacking, action+" on "+coll)
 			}
-			canRead, canWrite = canRead && (has || action != "find"), canWrite || has && action != "find"
+			canRead = canRead && (has || action != "find")
+			canWrite = canWrite || has && action != "find"
 		}
 	}
 	switch {

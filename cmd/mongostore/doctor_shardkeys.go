@@ -60,7 +60,8 @@ func checkShardKeys(_ context.Context, x *checkup) error {
 		case key != nil:
 			x.addFinding(severityOK, fmt.Sprintf("%s.%s is sharded by %s", x.dbName, c.name, key), "")
 		case !c.isSmall && slices.Contains(x.requiredCollections(), c.name):
-			unsharded, commands = append(unsharded, c.name), append(commands, x.setupCommandFor(c.isOutbox, " -shard"))
+			unsharded = append(unsharded, c.name)
+			commands = append(commands, x.setupCommandFor(c.isOutbox, " -shard"))
 		}
 	}
 	if len(unsharded) > 0 {
@@ -100,7 +101,8 @@ func checkDistribution(ctx context.Context, x *checkup) error {
 		if err != nil {
 			return err
 		}
-		if summary := x.dbName + "." + c.name + " has " + counts.String(); counts.isSkewed() {
+		summary := x.dbName + "." + c.name + " has " + counts.String()
+		if counts.isSkewed() {
 			x.addFinding(severityNote, summary+", so one shard does nearly all the work",
 				"check that the balancer runs; it moves data only if shards differ by three times the chunk size, which configureCollectionBalancing can lower")
 		} else {
@@ -141,7 +143,8 @@ func (c shardCounts) isSkewed() bool {
 	const minDocuments = 100
 	var total, largest int64
 	for _, n := range c {
-		total, largest = total+n, max(largest, n)
+		total += n
+		largest = max(largest, n)
 	}
 	return len(c) > 1 && total >= minDocuments && largest*10 > total*9
 }

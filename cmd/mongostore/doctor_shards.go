@@ -31,7 +31,8 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	// reports any shard's error in dbStats as OperationFailed, which hides whether the shard is down. listDatabases keeps the shard's error
 	// code, so its result decides that case.
 	listNames := bson.D{{Key: "listDatabases", Value: 1}, {Key: "nameOnly", Value: true}}
-	stats, list := make(chan error, 1), make(chan error, 1)
+	stats := make(chan error, 1)
+	list := make(chan error, 1)
 	go func() { stats <- x.database.RunCommand(ctx, bson.D{{Key: "dbStats", Value: 1}}).Err() }()
 	go func() { list <- x.database.Client().Database("admin").RunCommand(ctx, listNames).Err() }()
 	silent, probeErr := x.probeShards(func(p shardkey.Probe) error {

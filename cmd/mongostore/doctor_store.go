@@ -64,7 +64,8 @@ func (x *checkup) checkCollections(ctx context.Context, main, notifications stri
 		return err
 	}
 	setup := x.setupCommandFor(main == x.names.deliveries, "")
-	callSetup, fullName := "run "+setup, x.dbName+"."+main
+	callSetup := "run " + setup
+	fullName := x.dbName + "." + main
 	// A failed Setup stores nothing that would tell it from one that was never called, and doctor must not build an index to find out.
 	buildIndexes := callSetup + ". If that fails, the server may lack partial indexes; see docs/servers.md#tested-versions"
 	switch {
@@ -144,7 +145,8 @@ func dropIndexAdvice(collection string, wrong *indexes.MismatchError) string {
 // checkApplicationSettings reports conflicting settings between processes, and an unsafe write concern.
 func checkApplicationSettings(ctx context.Context, x *checkup) error {
 	counters := x.database.Collection(x.names.counters)
-	if x.settings, x.settingsErr = readSettings(ctx, counters); x.settingsErr != nil {
+	x.settings, x.settingsErr = readSettings(ctx, counters)
+	if x.settingsErr != nil {
 		return x.settingsErr
 	}
 	if x.settings == nil {
@@ -201,7 +203,8 @@ func checkClockSkewBetweenProcesses(ctx context.Context, x *checkup) error {
 		if err != nil {
 			return err
 		}
-		if outcome = nil; skew > maxClockSkew {
+		outcome = nil
+		if skew > maxClockSkew {
 			reportProcessClockSkew(x, skew)
 			break
 		}
@@ -236,9 +239,11 @@ func (x *checkup) readClockSkew(ctx context.Context, collection string) (skew ti
 }
 
 func reportProcessClockSkew(x *checkup, skew time.Duration) {
-	severity, what := severityBad, fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew)
+	severity := severityBad
+	what := fmt.Sprintf("the clocks of two processes were %s apart within the last hour", skew)
 	if x.isRouter { // a router holds notifications while the primary shard is unavailable, and then stores them in any order
-		severity, what = severityNote, what+", or a shard outage delayed their notifications"
+		severity = severityNote
+		what += ", or a shard outage delayed their notifications"
 	}
 	x.addFinding(severity, what, clockSkewAdvice)
 }

@@ -52,7 +52,8 @@ func (x *checkup) splitByDefinition(ctx context.Context, store *executionBackend
 	for _, definition := range stored {
 		split.storedNames = append(split.storedNames, definition.Name)
 	}
-	now, limit := document.Seconds(x.now()), document.Seconds(x.now().Add(-admin.OverdueAfter))
+	now := document.Seconds(x.now())
+	limit := document.Seconds(x.now().Add(-admin.OverdueAfter))
 	isLeased := allOf(hasType("$lease.token", "string"), bson.M{"$gt": bson.A{"$lease.until", now}})
 	isOverdue := allOf(bson.M{"$lte": bson.A{"$due_at", limit}}, bson.M{"$lte": bson.A{"$lease.until", limit}}, hasType("$paused_at", "missing"))
 	split.groups, err = readWorkGroups(ctx, coll, bson.M{"due_at": bson.M{"$exists": true}}, "$definition_id", isLeased, isOverdue)
@@ -112,7 +113,8 @@ func (s workSplit) hasServedBacklog() bool {
 // describe names the unserved definitions or handlers. If the store also has a similar name, it points that out, because the cause may be a
 // typo.
 func (s workSplit) describe(unserved []string) string {
-	quoted, hint := make([]string, len(unserved)), ""
+	quoted := make([]string, len(unserved))
+	hint := ""
 	others := slices.DeleteFunc(slices.Clone(s.storedNames), func(name string) bool { return slices.Contains(unserved, name) })
 	for i, name := range unserved {
 		quoted[i] = shellQuoteID(name)
@@ -129,9 +131,11 @@ func (s workSplit) describe(unserved []string) string {
 
 // reportOverdueWork reports work that has been due for too long, with its likely cause.
 func (x *checkup) reportOverdueWork(overdue time.Duration, hasLeases bool, split workSplit, hints backlogHints) {
-	problem, unserved := "work has been due for "+formatDuration(overdue), split.unservedNames()
+	problem := "work has been due for " + formatDuration(overdue)
+	unserved := split.unservedNames()
 	if !hasLeases {
-		if problem += " and is not being processed"; len(unserved) > 0 {
+		problem += " and is not being processed"
+		if len(unserved) > 0 {
 			problem += "; it belongs to " + split.describe(unserved)
 		}
 		x.addFinding(severityBad, problem, "check that "+hints.worker)

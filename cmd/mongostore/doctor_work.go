@@ -109,10 +109,13 @@ func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 			"run `mongostore stuck"+storeFlag+"` to see the errors")
 	}
 	if n := s.countByName("paused"); n > 0 {
-		singular, plural := "execution is", "executions are"
+		singular := "execution is"
+		plural := "executions are"
 		advice := "run `mongostore list -paused" + storeFlag + "` to find them, and `mongostore resume" + storeFlag + " ID -yes` to end a pause"
 		if x.useFlow {
-			singular, plural, advice = "run is", "runs are", advice+"; after a restore, first follow "+restoreProcedure
+			singular = "run is"
+			plural = "runs are"
+			advice = advice + "; after a restore, first follow " + restoreProcedure
 		}
 		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", advice)
 	}

@@ -81,7 +81,8 @@ func parseDuration(text string) (total time.Duration, err error) {
 		if term > maxDuration-total {
 			return 0, errDurationRange
 		}
-		total, text = total+term, text[len(m[0]):]
+		total += term
+		text = text[len(m[0]):]
 	}
 	if negative && total > 0 {
 		return 0, errDurationNegative
@@ -103,9 +104,11 @@ func parseDurationTerm(number, unitName string) (time.Duration, error) {
 		if !strings.Contains(" "+unit.symbol+" "+unit.word+" "+unit.word+"s "+unit.aliases+" ", " "+name+" ") {
 			continue
 		}
-		symbol, factor := unit.symbol, time.Duration(1)
+		symbol := unit.symbol
+		factor := time.Duration(1)
 		if unit.length > time.Hour { // time.ParseDuration has no unit above hours
-			symbol, factor = "h", unit.length/time.Hour
+			symbol = "h"
+			factor = unit.length / time.Hour
 		}
 		d, err := time.ParseDuration(number + symbol)
 		if err != nil || d > maxDuration/factor {

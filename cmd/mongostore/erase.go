@@ -43,7 +43,8 @@ func eraseCommand(*flag.FlagSet) commandFunc {
 		if _, isPartial, _ := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{}); isPartial {
 			a.logf("this user may not list all collections, so descendants are found only in the queues of its role")
 		}
-		set, all := &changeSet{app: a}, []flow.RunRef{}
+		set := &changeSet{app: a}
+		all := []flow.RunRef{}
 		for _, id := range uniqueIDs(ids) {
 			runs, err := x.previewErase(ctx, id)
 			if err := set.add(func(ctx context.Context) error { return x.erase(ctx, id) }, err); err != nil {

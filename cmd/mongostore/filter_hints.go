@@ -107,7 +107,8 @@ func (a *app) explainCause(ctx context.Context, store backend) {
 	if wanted == "" {
 		return
 	}
-	near, entries := "", store.deadLetters(ctx, deadLetterFilter{})
+	near := ""
+	entries := store.deadLetters(ctx, deadLetterFilter{})
 	if a.line.cmd.causeSelectsStuck {
 		entries = store.stuckEntries(ctx)
 	}
@@ -193,7 +194,8 @@ func (x *executionBackend) nearestLabel(ctx context.Context, key, value string) 
 			valuesByKey[k] = append(valuesByKey[k], v)
 		}
 	}
-	if key = admin.StripPasted(key); valuesByKey[key] == nil {
+	key = admin.StripPasted(key)
+	if valuesByKey[key] == nil {
 		key = cmp.Or(nearestName(key, slices.Sorted(maps.Keys(valuesByKey))), key)
 	}
 	value = admin.StripPasted(value)

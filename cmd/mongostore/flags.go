@@ -69,7 +69,8 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 		case word == "--" && c.cmd == nil:
 			return words[1:], nil
 		case word == "--":
-			c.args, c.hasSeparator = append(c.args, words[1:]...), true
+			c.args = append(c.args, words[1:]...)
+			c.hasSeparator = true
 			return nil, nil
 		case len(word) > 1 && word[0] == '-':
 			if words, err = c.parseFlag(words); err != nil {
@@ -87,7 +88,8 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 			c.stdinIndex = append(c.stdinIndex, len(c.args))
 		}
 		c.suspectPastedText("an argument", word)
-		c.args, words = append(c.args, word), words[1:]
+		c.args = append(c.args, word)
+		words = words[1:]
 	}
 	return nil, nil
 }
@@ -113,7 +115,8 @@ func (c *commandLine) applySecondWord(cmd *subcommand, words []string) (*subcomm
 // parseFlag sets the flag in words[0], and returns the words after it and its value.
 func (c *commandLine) parseFlag(words []string) (rest []string, err error) {
 	name, value, hasValue := strings.Cut(strings.TrimPrefix(words[0][1:], "-"), "=")
-	f, rest := c.flags.Lookup(name), words[1:]
+	f := c.flags.Lookup(name)
+	rest = words[1:]
 	switch {
 	case f == nil:
 		return nil, c.unknownFlagError(name)
@@ -126,7 +129,8 @@ func (c *commandLine) parseFlag(words []string) (rest []string, err error) {
 	case len(rest) == 0:
 		err = usageErrorf("-%s needs a value", name)
 	default:
-		value, rest = rest[0], rest[1:]
+		value = rest[0]
+		rest = rest[1:]
 		if next, _, _ := strings.Cut(strings.TrimLeft(value, "-"), "="); strings.HasPrefix(value, "-") && c.flags.Lookup(next) != nil {
 			c.suspect("-%s took -%s as its value, perhaps because a variable is unset", name, next)
 		}

@@ -109,7 +109,8 @@ func (a *app) printHelp(args []string) error {
 		}
 		value, description := flag.UnquoteUsage(f)
 		const width = 18
-		synopsis, indent := joinWords([]string{"-" + f.Name, value}), strings.Repeat(" ", width+3)
+		synopsis := joinWords([]string{"-" + f.Name, value})
+		indent := strings.Repeat(" ", width+3)
 		if len(synopsis) > width {
 			synopsis += "\n" + indent[1:]
 		}

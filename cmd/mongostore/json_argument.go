@@ -24,7 +24,8 @@ func (a *app) parseOptionalJSON(ctx context.Context, args []string) (_ json.RawM
 	}
 	if offset, reason := findJSONError(text); reason != "" {
 		before := text[:offset]
-		line, column := strings.Count(before, "\n")+1, utf8.RuneCountInString(before[strings.LastIndex(before, "\n")+1:])+1
+		line := strings.Count(before, "\n") + 1
+		column := utf8.RuneCountInString(before[strings.LastIndex(before, "\n")+1:]) + 1
 		return nil, usageErrorf(`JSON is malformed at line %d, column %d: %s; pass one value, such as '{"approved":true}' or '"text"'`,
 			line, column, reason)
 	}
@@ -63,7 +64,8 @@ func findJSONError(text string) (offset int, reason string) {
 	if !errors.As(json.Unmarshal([]byte(text+" "), new(json.RawMessage)), &syntaxErr) {
 		return 0, ""
 	}
-	if offset = max(int(syntaxErr.Offset)-1, 0); offset >= len(text) {
+	offset = max(int(syntaxErr.Offset)-1, 0)
+	if offset >= len(text) {
 		return len(text), "unexpected end of input"
 	}
 	for !utf8.RuneStart(text[offset]) { // since Go 1.27, the offset is that of a character's last byte

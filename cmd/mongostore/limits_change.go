@@ -118,7 +118,8 @@ func (f quotaFlags) parse() (edit quotaEdit, err error) {
 // parseAllowance returns 0 for "unlimited", and nil for an empty text. It rejects "0", which means unlimited in a flow.Quota,
 // but which an operator may well type to stop all work.
 func parseAllowance(flagName, text string) (*int, error) {
-	switch text = trimBlank(text); {
+	text = trimBlank(text)
+	switch {
 	case text == "":
 		return nil, nil
 	case strings.EqualFold(text, "unlimited"):
@@ -157,14 +158,18 @@ func (e quotaEdit) applyTo(q limits.Quota) (limits.Quota, error) {
 // changeQuota stores an override, or removes it if override is nil.
 func (a *app) changeQuota(ctx context.Context, set *limits.Set, r *limits.Report, key string, override *limits.Quota) error {
 	_, wasOverridden := r.Overrides[key]
-	before, after := r.QuotaInEffect(key), r.DeclaredQuota(key)
+	before := r.QuotaInEffect(key)
+	after := r.DeclaredQuota(key)
 	c := plannedChange{singularNoun: "quota", pluralNoun: "quotas"}
 	c.effectDescription = "revert to the declared value"
 	if override != nil {
-		after, c.effectDescription = *override, "be overridden until -reset, also after a deploy"
+		after = *override
+		c.effectDescription = "be overridden until -reset, also after a deploy"
 	}
-	c.oldQuota, c.newQuota = newQuotaRow(before), newQuotaRow(after)
-	switch name := nameQuota(r.Name, key); {
+	c.oldQuota = newQuotaRow(before)
+	c.newQuota = newQuotaRow(after)
+	name := nameQuota(r.Name, key)
+	switch {
 	case override == nil && !wasOverridden:
 		a.logf("%s has no override: %s", name, describeQuota(before))
 	case override != nil && wasOverridden && before == after:

@@ -33,7 +33,8 @@ func (a *app) describeIdleHolders(idle []limits.IdleHolder) (problem, fix string
 			if h.Cause() != cause.name {
 				continue
 			}
-			if quoted = append(quoted, shellQuoteID(h.Run)); len(quoted) == 1 {
+			quoted = append(quoted, shellQuoteID(h.Run))
+			if len(quoted) == 1 {
 				fixes = append(fixes, cause.advice+a.suggest(cause.subcommand+" -yes", h.Run))
 			}
 		}

@@ -10,7 +10,10 @@ import (
 )
 
 // The numbers of keys that the text output shows, apart from those with an override.
-const maxKeysOfEachLimit, maxKeysOfOneLimit = 5, 50
+const (
+	maxKeysOfEachLimit = 5
+	maxKeysOfOneLimit  = 50
+)
 
 // limitRow is the -json output of the limits subcommand. Scripts depend on the JSON field names of it and its parts.
 type limitRow struct {
@@ -176,7 +179,8 @@ func explainWaiting(r *limits.Report) (reasons []string) {
 
 // describeExhaustion says why a quota admits no more work, or returns "" if it can admit more.
 func describeExhaustion(u limits.Use) string {
-	isFull, isUsedUp := u.Quota.Concurrency > 0 && u.Holders >= u.Quota.Concurrency, u.Quota.Rate > 0 && u.Starts >= u.Quota.Rate
+	isFull := u.Quota.Concurrency > 0 && u.Holders >= u.Quota.Concurrency
+	isUsedUp := u.Quota.Rate > 0 && u.Starts >= u.Quota.Rate
 	switch {
 	case u.Quota.Concurrency < 0:
 		return "is stopped"
@@ -191,7 +195,8 @@ func describeExhaustion(u limits.Use) string {
 }
 
 func (a *app) describeWaiting(r *limits.Report) string {
-	switch count := strconv.Itoa(r.Waiting); {
+	count := strconv.Itoa(r.Waiting)
+	switch {
 	case r.IsCapped:
 		return "more than " + count + ", the oldest for at least " + a.formatAge(r.WaitingSince) + " (all waiting counts are capped)"
 	case r.Waiting > 0:
@@ -206,7 +211,8 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 		return
 	}
 	a.printf("\n")
-	t, omitted := a.newTableWriter([]string{"  HOLDERS", "STARTS", "WAITING", "OLDEST", "OVERRIDE", "KEY"}), 0
+	t := a.newTableWriter([]string{"  HOLDERS", "STARTS", "WAITING", "OLDEST", "OVERRIDE", "KEY"})
+	omitted := 0
 	for i, k := range r.Keys {
 		override := "-"
 		if isKeyOverridden(r, k.Key) {
@@ -215,7 +221,9 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 			omitted++
 			continue
 		}
-		holders, starts, waiting := strconv.Itoa(k.Holders), "-", strconv.Itoa(k.Waiting)
+		holders := strconv.Itoa(k.Holders)
+		starts := "-"
+		waiting := strconv.Itoa(k.Waiting)
 		if k.Quota.Rate > 0 {
 			starts = strconv.Itoa(k.Starts)
 		}

@@ -50,7 +50,8 @@ func (x *executionBackend) listColumns() []string {
 // tableCells returns the row's cells. The ID comes last, because it may be long and users copy it.
 func (e executionRow) tableCells(a *app) []string {
 	const maxCellWidth = 24
-	at, status := e.UpdatedAt, truncate(escapeLine(e.Status), maxCellWidth)
+	at := e.UpdatedAt
+	status := truncate(escapeLine(e.Status), maxCellWidth)
 	if a.line.isSet("finished") {
 		at = e.FinishedAt
 	}

@@ -54,7 +54,8 @@ func (m *monitorAccess) resolve(getenv func(string) string) (address *net.TCPAdd
 	}
 	host, port, ok := splitTypedAddress(m.listen)
 	if _, err := strconv.ParseUint(host, 10, 64); err == nil && port == "" { // only a port
-		host, port = defaultMonitorHost, host
+		port = host
+		host = defaultMonitorHost
 	}
 	port = cmp.Or(port, defaultMonitorPort)
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil || !ok {
@@ -69,7 +70,8 @@ func (m *monitorAccess) resolve(getenv func(string) string) (address *net.TCPAdd
 	case !address.IP.IsLoopback() && access.Password == "" && !m.withoutPassword:
 		return nil, access, usageErrorf("other machines can reach %s, so it requires a password: set %s or -password-file, or opt out with -no-password", address, passwordVariable)
 	}
-	if access.Hosts = m.hosts; host != "" {
+	access.Hosts = m.hosts
+	if host != "" {
 		access.Hosts = append(access.Hosts, host)
 	}
 	return address, access, nil
@@ -101,13 +103,15 @@ func splitTypedAddress(text string) (host, port string, ok bool) {
 
 // readPassword returns the password, without the byte order mark and the line break that an editor adds to a file.
 func (m *monitorAccess) readPassword(getenv func(string) string) (string, error) {
-	password, source := getenv(passwordVariable), passwordVariable
+	password := getenv(passwordVariable)
+	source := passwordVariable
 	if m.passwordFile != "" {
 		content, err := readUpTo(m.passwordFile, 2*maxPasswordBytes)
 		if err != nil {
 			return "", usageErrorf("cannot read -password-file: %s", cmp.Or(errors.Unwrap(err), err)) // omit the name, which may be the password itself
 		}
-		password, source = strings.TrimPrefix(content, "\uFEFF"), "-password-file"
+		password = strings.TrimPrefix(content, "\uFEFF")
+		source = "-password-file"
 	} else if password == "" {
 		return "", nil
 	}

@@ -80,7 +80,8 @@ func (m *databaseMonitor) refreshIfDue(ctx context.Context) {
 // such as that the indexes exist.
 func (m *databaseMonitor) refresh(ctx context.Context) error {
 	p, err := m.discover(ctx)
-	if m.discoveredAt = m.app.now(); err != nil {
+	m.discoveredAt = m.app.now()
+	if err != nil {
 		return err
 	}
 	if old := m.current.Load(); old != nil && old.store == p.store && old.hasOutbox == p.hasOutbox && slices.Equal(old.queues, p.queues) {
@@ -93,7 +94,8 @@ func (m *databaseMonitor) refresh(ctx context.Context) error {
 }
 
 func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error) {
-	a, p := m.app, new(monitoredParts)
+	a := m.app
+	p := new(monitoredParts)
 	names, isPartial, err := listCollectionNames(ctx, a.client.Database(a.dbName), bson.D{})
 	if err != nil && !mongox.IsRejection(err) {
 		return nil, err
@@ -143,7 +145,8 @@ func (m *databaseMonitor) openStore(ctx context.Context, a *app) (*mongostore.St
 		return nil, err
 	}
 	if a.useFlow { // flow.New ignores these two settings, so they must not keep queues from sharing a Store
-		cfg.RelayKinds, cfg.FinishedStatuses = 0, nil
+		cfg.RelayKinds = 0
+		cfg.FinishedStatuses = nil
 	}
 	// The message suggests no repair command, because a Store that several queues share does not know which -queue flag it would need.
 	cfg.OnDamaged = func(damage *mongostore.DamagedError) { a.logf("%s: see docs/runbook.md#a-document-is-damaged", damage) }

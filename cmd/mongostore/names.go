@@ -65,7 +65,9 @@ func (a *app) rejectMistake(argument, mistake string) error {
 // argument, such as "ID".
 func describeNameMistake(name string) string {
 	const quotes = `"'` + admin.TypographicQuotes
-	switch runes, hidden := []rune(name), describeHiddenCharacters(name); {
+	runes := []rune(name)
+	hidden := describeHiddenCharacters(name)
+	switch {
 	case looksLikeJSON(name): // checked first, or indented JSON would be reported for its line breaks
 		return "looks like JSON, so an argument may be missing"
 	case hidden != "":

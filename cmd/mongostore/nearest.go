@@ -26,7 +26,8 @@ func nearestName(text string, names []string) (nearest string) {
 			distance = allowed + 1
 		}
 		if distance < best {
-			nearest, best = name, distance
+			nearest = name
+			best = distance
 		}
 	}
 	return nearest

@@ -81,7 +81,8 @@ func printItems[T any](a *app, limit int, emptyMessage string, items iter.Seq2[T
 		if err != nil {
 			return err
 		}
-		if n++; limit > 0 && n > limit {
+		n++
+		if limit > 0 && n > limit {
 			a.logf("output truncated; use -limit 0 to show all rows")
 			return nil
 		}
@@ -148,7 +149,8 @@ func (t *tableWriter) addRow(cells []string) {
 		fmt.Fprintln(t, strings.Join(t.header, "\t"))
 	}
 	fmt.Fprintln(t, strings.Join(cells, "\t"))
-	if t.rowCount++; t.rowCount%100 == 0 {
+	t.rowCount++
+	if t.rowCount%100 == 0 {
 		_ = t.Flush() // the command ignores write errors in all text output
 	}
 }
@@ -159,7 +161,8 @@ func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
 	if !a.stderrIsTerminal {
 		return func() {}
 	}
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		const clearLine = "\r\x1b[K"

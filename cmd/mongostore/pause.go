@@ -34,7 +34,8 @@ func pauseCommand(*flag.FlagSet) commandFunc {
 }
 
 func (x *executionBackend) planPause(in *mongostore.Inspection) (itemChange, error) {
-	a, id := x.app, in.Summary.ID
+	a := x.app
+	id := in.Summary.ID
 	alreadyPaused := needsNoChange(a.nameItem(id)+" is already paused", "")
 	if !in.Summary.PausedAt.IsZero() && !in.Summary.PausedAfterRestore {
 		return nil, alreadyPaused
@@ -93,7 +94,8 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 }
 
 func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, error) {
-	a, id := x.app, in.Summary.ID
+	a := x.app
+	id := in.Summary.ID
 	notPaused := a.nameItem(id) + " is not paused"
 	switch {
 	case !in.Summary.PausedAt.IsZero():
@@ -109,7 +111,8 @@ func (x *executionBackend) planResume(in *mongostore.Inspection) (itemChange, er
 }
 
 func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange, error) {
-	s, name := in.Summary, x.app.nameItem(in.Summary.ID)
+	s := in.Summary
+	name := x.app.nameItem(in.Summary.ID)
 	switch verdict := runquery.ResumeVerdict(runquery.ConditionOf(in)); {
 	case s.Err != nil:
 		return nil, s.Err

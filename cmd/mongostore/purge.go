@@ -50,7 +50,8 @@ func purgeCommand(flags *flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			state = p.deliveryStatusToPurge() + " "
 		}
-		singular, plural = state+singular, state+plural
+		singular = state + singular
+		plural = state + plural
 		age := now.Sub(cutoff)
 		if age > time.Second {
 			age = age.Truncate(time.Second) // if -older is a date, the age would otherwise be printed with nanoseconds

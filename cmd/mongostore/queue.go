@@ -25,7 +25,8 @@ import (
 func (a *app) defineQueueFlags(flags *flag.FlagSet) {
 	flags.BoolVar(&a.useFlow, "flow", a.useFlow, "")
 	flags.Func("queue", "", func(name string) error {
-		a.useFlow, a.queueName = true, name
+		a.useFlow = true
+		a.queueName = name
 		return nil
 	})
 }
@@ -174,8 +175,10 @@ func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err er
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		a.noteQueuesExcept(ctx, func(queue string) bool {
-			q, output := a.forQueue(queue), new(strings.Builder)
-			q.stdout, q.stderr = output, io.Discard
+			q := a.forQueue(queue)
+			output := new(strings.Builder)
+			q.stdout = output
+			q.stderr = io.Discard
 			_ = act(ctx, q, a.line.args)
 			return output.Len() == 0 && ctx.Err() == nil // after a timeout, still name the queue, because it may have results
 		})

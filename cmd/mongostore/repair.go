@@ -58,7 +58,8 @@ func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 }
 
 func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, error) {
-	a, id := x.app, in.Summary.ID
+	a := x.app
+	id := in.Summary.ID
 	if in.Summary.Err != nil {
 		a.logf("%s", in.Summary.Err)
 	}
@@ -67,7 +68,8 @@ func (x *executionBackend) planRepair(in *mongostore.Inspection) (itemChange, er
 		fields, err := x.Repair(ctx, id)
 		if err == nil && x.engine != nil {
 			var tickets runquery.TicketRepair
-			if tickets, err = x.runQueries().RestoreTickets(ctx, runquery.ControlOf(x.engine), id, len(fields) > 0); tickets.Commits {
+			tickets, err = x.runQueries().RestoreTickets(ctx, runquery.ControlOf(x.engine), id, len(fields) > 0)
+			if tickets.Commits {
 				fields = append(fields, "tickets")
 			}
 			a.warnAboutTickets(id, tickets)

@@ -145,7 +145,8 @@ func (a *app) printRunsToCheck(ctx context.Context, runs []*restoredRun) error {
 func (r *restoredRun) describe(ctx context.Context, now time.Time) error {
 	d, err := r.backend.engine.Describe(ctx, r.ID)
 	if errors.Is(err, mongostore.ErrDamaged) || errors.Is(err, mongostore.ErrInvalid) {
-		r.Damage, err = err.Error(), nil
+		r.Damage = err.Error()
+		err = nil
 	}
 	if d == nil || !d.Summary.FinishedAt.IsZero() {
 		return err
@@ -162,7 +163,8 @@ func (r *restoredRun) describe(ctx context.Context, now time.Time) error {
 	_ = json.Unmarshal(run.Data, &state) // Describe has decoded it
 	// An editable schedule waits for its next time in a Select, whose expiry is normal and needs no check.
 	if !runformat.IsCron(r.ID, d.Summary.DefinitionID, state.Input) {
-		r.Expired, r.Cancelled = expiredWaits(d.Pending, &state, now), state.Cancel
+		r.Expired = expiredWaits(d.Pending, &state, now)
+		r.Cancelled = state.Cancel
 	}
 	return nil
 }

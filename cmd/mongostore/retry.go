@@ -45,7 +45,8 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 	if err != nil {
 		return err
 	}
-	set, seen := &changeSet{app: a}, map[string]bool{}
+	set := &changeSet{app: a}
+	seen := map[string]bool{}
 	var paused, dead, active, interrupted int
 	var runs []pendingOrDeadEntry
 	for e, err := range filterByCause(labelRunningEntries(store.stuckEntries(ctx)), cause) {
@@ -121,11 +122,14 @@ func (x *executionBackend) retryNow(e pendingOrDeadEntry) itemChange {
 }
 
 func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, error) {
-	a, id, now := x.app, in.Summary.ID, x.app.now()
+	a := x.app
+	id := in.Summary.ID
+	now := x.app.now()
 	hasDueEntry := slices.ContainsFunc(pendingEntries(in), func(e pendingOrDeadEntry) bool { return e.Attempts > 0 || !e.DueAt.After(now) })
 	condition := runquery.ConditionOf(in)
 	if x.engine == nil { // this is not a queue, so ignore snapshot fields that happen to look like those of a run
-		condition.IsRetrying, condition.MayReopen = false, false
+		condition.IsRetrying = false
+		condition.MayReopen = false
 	}
 	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true, IsLeased: in.LeasedUntil.After(now)}); {
 	case verdict == runquery.SkipPaused:
@@ -196,7 +200,8 @@ func (a *app) notInProgress(id string) error {
 }
 
 func (x *executionBackend) planInterrupt(in *mongostore.Inspection) (itemChange, error) {
-	a, id := x.app, in.Summary.ID
+	a := x.app
+	id := in.Summary.ID
 	if !in.LeasedUntil.After(a.now()) {
 		return nil, a.notInProgress(id)
 	}

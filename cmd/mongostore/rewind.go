@@ -56,8 +56,10 @@ func resolveCommand(flags *flag.FlagSet) commandFunc {
 		if err := a.checkNewName("-code", *code); err != nil {
 			return err
 		}
-		repair, outcome := runquery.Repair{Run: args[0], Call: args[1], Resolves: true}, "succeeded"
-		if repair.Failure = runquery.NewFailure(*failure, flow.Code(*code)); repair.Failure != nil {
+		repair := runquery.Repair{Run: args[0], Call: args[1], Resolves: true}
+		outcome := "succeeded"
+		repair.Failure = runquery.NewFailure(*failure, flow.Code(*code))
+		if repair.Failure != nil {
 			outcome = "failed"
 		}
 		if *code != "" {
@@ -86,7 +88,8 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 			switch s := run.Summary; {
 			case err == nil && preview.IsRepeat:
 				// The repair was applied before. Call Repair anyway, because the first call may have been interrupted before its cleanup.
-				effect, ifRepeat = "need no change", needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
+				effect = "need no change"
+				ifRepeat = needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
 			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()):
 				// Suggest a pause, except for a finished child, which cannot be repaired even if it is paused.
 				return skipIfRefused(err, "use "+a.suggest("pause", s.ID))

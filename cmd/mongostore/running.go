@@ -15,7 +15,10 @@ func (x *executionBackend) inProgress(ctx context.Context) (all []pendingOrDeadE
 		if l.Entry != nil {
 			e = newEntry(l.Entry, l.Attempt)
 		}
-		e.DueAt, e.ClaimedAt, e.LeasedUntil, e.PausedAt = time.Time{}, l.Since, l.Until, l.Summary.PausedAt
+		e.DueAt = time.Time{}
+		e.ClaimedAt = l.Since
+		e.LeasedUntil = l.Until
+		e.PausedAt = l.Summary.PausedAt
 		all = append(all, e)
 	}
 	return all, complete, err

@@ -42,8 +42,10 @@ func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 	for _, s := range all {
 		row := scheduleRow{Name: s.Name, ID: s.ID, State: s.State, Next: s.Next, isProblem: s.IsProblem, dueAt: s.DueAt()}
 		row.isRestored = s.PausedAfterRestore
-		if row.isEditable = s.IsEditable(); s.Spec.Cron != "" {
-			row.Cron, row.Zone = s.Spec.Cron, cmp.Or(s.Spec.Zone, "UTC")
+		row.isEditable = s.IsEditable()
+		if s.Spec.Cron != "" {
+			row.Cron = s.Spec.Cron
+			row.Zone = cmp.Or(s.Spec.Zone, "UTC")
 		}
 		switch s.State {
 		case runquery.ScheduleDamaged:
@@ -65,11 +67,14 @@ func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 func (x *executionBackend) listSchedules(ctx context.Context, fixed []scheduleRow) iter.Seq2[scheduleRow, error] {
 	const pageSize = 100
 	return func(yield func(scheduleRow, error) bool) {
-		for rows, after, hasMore := fixed, "", true; ; hasMore = after != "" {
+		rows := fixed
+		after := ""
+		for hasMore := true; ; hasMore = after != "" {
 			for _, row := range rows {
 				latest, err := x.runQueries().LatestRuns(ctx, row.Name, 1)
 				if len(latest) > 0 {
-					row.LastRun, row.LastStatus = latest[0].ID, latest[0].Status
+					row.LastRun = latest[0].ID
+					row.LastStatus = latest[0].Status
 				}
 				if !yield(row, err) {
 					return
@@ -83,14 +88,16 @@ func (x *executionBackend) listSchedules(ctx context.Context, fixed []scheduleRo
 				yield(scheduleRow{}, err)
 				return
 			}
-			rows, after = toScheduleRows(page), next
+			rows = toScheduleRows(page)
+			after = next
 		}
 	}
 }
 
 // diagnose says why a schedule starts no runs, and how to fix that.
 func (s scheduleRow) diagnose(a *app) (level severity, problem, fix string) {
-	name, level := "schedule "+shellQuoteID(s.Name), badOrNote(s.isProblem)
+	name := "schedule " + shellQuoteID(s.Name)
+	level = badOrNote(s.isProblem)
 	switch s.State {
 	case runquery.ScheduleDamaged:
 		recreate := " and restart an engine"
@@ -160,7 +167,9 @@ func (a *app) printSchedules(rows iter.Seq2[scheduleRow, error], limit int) erro
 	t := a.newTableWriter([]string{"NAME", "STATE", "NEXT", "LAST RUN", "CRON"})
 	var advice []string
 	err := printItems(a, limit, "the queue has no schedules; an engine stores its own when it runs", rows, func(s scheduleRow) {
-		next, last, spec := "-", "-", "-"
+		next := "-"
+		last := "-"
+		spec := "-"
 		if !s.Next.IsZero() {
 			next = formatTime(s.Next)
 		}
@@ -229,7 +238,8 @@ func (x *executionBackend) findSchedule(ctx context.Context, name string) (sched
 	}
 	var names, ids []string
 	for _, s := range rows {
-		names, ids = append(names, s.Name), append(ids, s.ID)
+		names = append(names, s.Name)
+		ids = append(ids, s.ID)
 	}
 	for _, candidates := range [][]string{names, ids} {
 		if i := slices.Index(candidates, name); i >= 0 {

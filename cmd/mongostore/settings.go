@@ -69,7 +69,8 @@ func (s *storedSettings) applyTo(cfg *mongostore.Config) {
 // readConfig returns the application's Config, with the stored settings of the selected queue or the execution store.
 func (a *app) readConfig(ctx context.Context) (mongostore.Config, error) {
 	cfg, err := a.readConfigAt(ctx, a.names.prefix)
-	cfg.Prefix, cfg.OnDamaged = a.configPrefix, a.warnDamagedDocument
+	cfg.Prefix = a.configPrefix
+	cfg.OnDamaged = a.warnDamagedDocument
 	a.guessesStatuses = cfg.FinishedStatuses == nil && !a.useFlow
 	// A user who may not read the settings gets the defaults. Any other error is returned, so that a brief outage cannot make the command
 	// write with the wrong settings.
@@ -136,7 +137,8 @@ func (s *storedSettings) countChangesSince(since time.Time) (n int, lastChange s
 			continue
 		}
 		if difference := describeSettingsChange(current, s.SetupHistory[i-1]); difference != "" {
-			n, lastChange = n+1, difference
+			n++
+			lastChange = difference
 		}
 	}
 	return n, lastChange

@@ -102,9 +102,11 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		perform, effect := plan.setUp, "be set up"
+		perform := plan.setUp
+		effect := "be set up"
 		if opts.shard {
-			perform, effect = plan.shard, "be set up and sharded"
+			perform = plan.shard
+			effect = "be set up and sharded"
 		}
 		if opts.claimByDefinition {
 			effect += ", with the index for Config.ClaimByDefinition"
@@ -165,7 +167,8 @@ func (a *app) planSetup(ctx context.Context, opts setupOptions) (setupPlan, erro
 		if err != nil {
 			return setupPlan{}, err
 		}
-		plan.setUp, plan.shard = engine.Setup, engine.Shard
+		plan.setUp = engine.Setup
+		plan.shard = engine.Shard
 		plan.collections[0].indexes = slices.Concat(indexes.Executions, indexes.Runs)
 		return a.addLimitsToSetup(ctx, plan, engine.Store(), opts.limits)
 	}
@@ -193,16 +196,19 @@ func (a *app) addLimitsToSetup(ctx context.Context, plan setupPlan, runs *mongos
 			return set.Setup(ctx)
 		}
 	}
-	plan.setUp, plan.shard = withLimits(plan.setUp), withLimits(plan.shard)
+	plan.setUp = withLimits(plan.setUp)
+	plan.shard = withLimits(plan.shard)
 	return plan, nil
 }
 
 // checkNamesOfStore rejects a database name or prefix that looks like a typing mistake, because setup would create a store under that name.
 // It accepts any name if the store's main collection c already exists.
 func (a *app) checkNamesOfStore(ctx context.Context, c indexedCollection) error {
-	argument, prefix := "-prefix or MONGOSTORE_PREFIX", a.configPrefix
+	argument := "-prefix or MONGOSTORE_PREFIX"
+	prefix := a.configPrefix
 	if a.useOutbox {
-		argument, prefix = "-outbox-prefix or MONGOSTORE_OUTBOX_PREFIX", a.outboxPrefix
+		argument = "-outbox-prefix or MONGOSTORE_OUTBOX_PREFIX"
+		prefix = a.outboxPrefix
 	}
 	if describeNameMistake(a.dbName) == "" && describeNameMistake(prefix) == "" {
 		return nil

@@ -218,7 +218,8 @@ func (a *app) printJSONSection(title string, state json.RawMessage) {
 	const maxLines = 40
 	lines := 0
 	for l := range strings.SplitSeq(text, "\n") {
-		if lines++; lines <= maxLines {
+		lines++
+		if lines <= maxLines {
 			a.printf("%s\n", a.fitToTerminalWidth(l, 0))
 		}
 	}

@@ -25,21 +25,28 @@ var descendantProblems = map[string]string{
 }
 
 func (a *app) newBlockedDescendant(in *mongostore.Inspection) blockedDescendant {
-	s, why := in.Summary, admin.BlockageOf(in)
+	s := in.Summary
+	why := admin.BlockageOf(in)
 	b := blockedDescendant{ID: s.ID, Parent: s.ParentID, Problem: "failing", Fix: a.commandFor("retry", s.ID)}
 	if why.Stuck != nil {
 		e := entryFromStuckReport(*why.Stuck)
-		b.Entry, b.Error = e.ID, e.Error
+		b.Entry = e.ID
+		b.Error = e.Error
 	} else if a.useFlow && why.IsRetrying {
 		b.Error = why.RetryError
 	}
 	switch {
 	case why.IsPaused:
-		b.Problem, b.Fix = "paused", a.commandFor("resume", s.ID)
+		b.Problem = "paused"
+		b.Fix = a.commandFor("resume", s.ID)
 	case why.Dead != nil:
-		b.Problem, b.Entry, b.Error, b.Fix = "dead", why.Dead.Entry.EntryID(), why.Dead.Cause, a.commandForDeadLetters("requeue", s.ID)
+		b.Problem = "dead"
+		b.Entry = why.Dead.Entry.EntryID()
+		b.Error = why.Dead.Cause
+		b.Fix = a.commandForDeadLetters("requeue", s.ID)
 	case why.Stuck != nil && !why.Stuck.RunningSince.IsZero():
-		b.Problem, b.Fix = "long_running", a.commandFor("interrupt", s.ID)
+		b.Problem = "long_running"
+		b.Fix = a.commandFor("interrupt", s.ID)
 	}
 	return b
 }

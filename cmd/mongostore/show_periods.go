@@ -51,7 +51,8 @@ func (x *executionBackend) showPeriod(ctx context.Context, id string, number int
 // printKeyOf prints the idempotency key of a call. A step that was resumed after a failure has one call for each resume, and printKeyOf
 // then uses the latest. Those calls have different keys if the run was rewound between them.
 func (a *app) printKeyOf(run *flow.Description, call string) error {
-	known, wanted := newRunDetails(run).KeysByCall, runformat.ParseCall(call)
+	known := newRunDetails(run).KeysByCall
+	wanted := runformat.ParseCall(call)
 	for name := range known {
 		c := runformat.ParseCall(name)
 		if wanted.Kind == runformat.StepKind && wanted.Resumes == 0 && c.Name == wanted.Name && c.Resumes > runformat.ParseCall(call).Resumes {

@@ -118,7 +118,8 @@ func newRunDetails(run *flow.Description) *runDetails {
 	}
 	for _, cp := range run.Checkpoints {
 		row := checkpointRow{Name: cp.Name, Kind: cp.Kind, Error: cp.Error, Attempts: cp.Attempts, At: cp.At, Seconds: cp.Duration.Seconds()}
-		row.Resolved, row.Recovered = cp.Resolved, cp.Recovered
+		row.Resolved = cp.Resolved
+		row.Recovered = cp.Recovered
 		_ = cp.Decode(&row.Value) // Value stays empty if there is none, or if it needs the application's Codec
 		d.Checkpoints = append(d.Checkpoints, row)
 		addKey(cp.Name)
@@ -145,7 +146,8 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	var stored runformat.State
 	_ = json.Unmarshal(d.State, &stored) // Describe has already failed if the snapshot is damaged
 	d.runDetails = newRunDetails(run)
-	d.Cancellation, d.limitByCall = a.explainCancellation(d.ID, d.Status, &stored), map[string]string{}
+	d.Cancellation = a.explainCancellation(d.ID, d.Status, &stored)
+	d.limitByCall = map[string]string{}
 	for _, t := range waitingTicketsOf(d.State) {
 		d.limitByCall[t.CallName()] = t.Limit
 	}
@@ -155,8 +157,11 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	for _, q := range stored.UnansweredRequests() {
 		d.UnansweredRequests = append(d.UnansweredRequests, requestRow{q.Name, q.Key})
 	}
-	d.CancelledAt, d.CancelReason = stored.CurrentCancellation().At, stored.CurrentCancellation().Reason
-	d.RewoundAt, d.RewoundTo, d.Restarts = stored.CurrentRewind().At, stored.CurrentRewind().From, stored.Restarts
+	d.CancelledAt = stored.CurrentCancellation().At
+	d.CancelReason = stored.CurrentCancellation().Reason
+	d.RewoundAt = stored.CurrentRewind().At
+	d.RewoundTo = stored.CurrentRewind().From
+	d.Restarts = stored.Restarts
 	d.Why = d.explainRun(a, &stored)
 	return d.readSignalGroups(ctx, e, d.ID)
 }
@@ -290,7 +295,8 @@ func (d *runDetails) printCheckpoints(a *app) {
 		} else if cp.Kind == "action" || cp.Kind == "keep" {
 			summary = "recorded"
 		} else if ms, err := json.Number(cp.Value).Int64(); err == nil && runformat.ParseCall(cp.Name).Kind == runformat.NowKind {
-			summary, cp.Value = "returned "+formatTime(time.UnixMilli(ms)), nil
+			summary = "returned " + formatTime(time.UnixMilli(ms))
+			cp.Value = nil
 		}
 		if cp.Resolved {
 			summary += ", resolved by an operator"
@@ -357,11 +363,14 @@ func (c pendingCall) summary(a *app) string {
 		}
 		return "passed " + a.formatAge(c.Until) + " ago, at " + formatTime(c.Until)
 	}
-	words, next := []string{"waiting for " + a.formatAge(c.Since)}, "deadline"
+	words := []string{"waiting for " + a.formatAge(c.Since)}
+	next := "deadline"
 	if c.Attempts > 0 {
-		words[0], next = pluralize(c.Attempts, "attempt", "attempts")+" in "+a.formatAge(c.Since), "retry"
+		words[0] = pluralize(c.Attempts, "attempt", "attempts") + " in " + a.formatAge(c.Since)
+		next = "retry"
 	} else if c.Error != "" {
-		words[0], next = "postponed for "+a.formatAge(c.Since), "retry"
+		words[0] = "postponed for " + a.formatAge(c.Since)
+		next = "retry"
 	}
 	if now := a.now(); c.Until.After(now) {
 		words = append(words, next+" in "+formatDuration(c.Until.Sub(now)))

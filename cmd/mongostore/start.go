@@ -33,7 +33,8 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 	flags.BoolVar(&opts.Rerun, "rerun", false, "replace a finished run with this ID; requires JSON")
 	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
-		workflow, id := args[0], args[1]
+		workflow := args[0]
+		id := args[1]
 		switch err := cmp.Or(validateName("WORKFLOW", workflow), validateName("ID", id)); {
 		case err != nil:
 			return err

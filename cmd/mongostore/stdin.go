@@ -121,7 +121,8 @@ func parseIDs(data []byte) (ids []string, err error) {
 	number := 0
 	for line := range strings.Lines(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)) {
 		number++
-		if line = trimBlank(line); line == "" {
+		line = trimBlank(line)
+		if line == "" {
 			continue
 		}
 		if !utf8.ValidString(line) || strings.Contains(line, "\x00") {
@@ -190,7 +191,8 @@ func unescapeSingleQuoted(rest string) (id string, ok bool) {
 		if err != nil {
 			return "", false
 		}
-		if rest = tail; multibyte {
+		rest = tail
+		if multibyte {
 			text = utf8.AppendRune(text, r)
 		} else {
 			text = append(text, byte(r))

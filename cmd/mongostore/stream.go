@@ -107,7 +107,8 @@ func (x *executionBackend) printStoredItems(ctx context.Context, id string) erro
 	defer stalled.Stop()
 	for item, err := range x.engine.Stream(ctx, id, 0) {
 		// Stop the timer while printing, because a pager may block the output for a long time.
-		if stalled.Stop(); errors.Is(err, context.Canceled) {
+		stalled.Stop()
+		if errors.Is(err, context.Canceled) {
 			return context.Cause(ctx)
 		}
 		if err == nil {

@@ -38,7 +38,8 @@ func listStuckEntriesCommand(flags *flag.FlagSet) commandFunc {
 
 // newStuckPrinter returns a function that prints entries, with a heading before the runs that do not count as failing yet.
 func (a *app) newStuckPrinter() func(pendingOrDeadEntry) {
-	separator, hasHeading := "", false
+	separator := ""
+	hasHeading := false
 	return func(e pendingOrDeadEntry) {
 		if e.Failing != nil && !*e.Failing && !hasHeading {
 			a.printf("%sretrying, but not counted as failing:\n", separator)
@@ -55,7 +56,8 @@ func labelRunningEntries(entries iter.Seq2[pendingOrDeadEntry, error]) iter.Seq2
 	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range entries {
 			if e.Error == "" && !e.RunningSince.IsZero() {
-				e.Error, e.FailingSince = "(the handler is still running)", e.RunningSince
+				e.Error = "(the handler is still running)"
+				e.FailingSince = e.RunningSince
 			}
 			if !yield(e, err) {
 				return

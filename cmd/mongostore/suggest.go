@@ -37,7 +37,10 @@ func (a *app) suggestStoreFlags(ctx context.Context) (flags []string) {
 	if a.useOutbox {
 		pattern = "deliveries$"
 	}
-	const maxSuggestions, maxDatabases = 3, 100
+	const (
+		maxSuggestions = 3
+		maxDatabases   = 100
+	)
 	others, _ := a.client.ListDatabaseNames(ctx, bson.D{}, options.ListDatabases().SetAuthorizedDatabases(true)) // on error, search only the current database
 	others = slices.DeleteFunc(others, func(db string) bool { return slices.Contains([]string{a.dbName, "admin", "config", "local"}, db) })
 	for _, db := range append([]string{a.dbName}, others[:min(len(others), maxDatabases)]...) {

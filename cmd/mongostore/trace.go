@@ -77,7 +77,8 @@ func (a *app) printTraceStep(step bson.Raw, committedAt time.Time) {
 	timeIndex, ownTime := admin.FindStepTime(elements)
 	at := strings.Repeat(" ", len(time.DateTime)+1)
 	if !committedAt.IsZero() {
-		at, timeIndex = formatTime(committedAt), -1
+		at = formatTime(committedAt)
+		timeIndex = -1
 	} else if timeIndex >= 0 {
 		at = formatTime(ownTime)
 	}

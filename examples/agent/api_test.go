@@ -43,13 +43,15 @@ func TestRepeatedAnnouncementNeitherRepeatsNorVoidsTheDraft(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newService(t, echoTool)
-	e, attempts := s.newEngine(), 0
+	e := s.newEngine()
+	attempts := 0
 	writer := flow.Register(e, "writer", (&workflows{call: echoTool}).write)
 	_, err := flow.Register(e, "agent", func(c *flow.Context, _ request) (string, error) {
 		_, _ = flow.RunChild(c, writer, childID("r", "draft"), task{})
 		return "", flow.Do(c, "announce", func(ctx context.Context) error {
 			err := flow.Emit(ctx, update{Stage: "draft", HasWriter: true})
-			if attempts++; attempts > 1 {
+			attempts++
+			if attempts > 1 {
 				return err
 			}
 			for _, err = range e.Stream(t.Context(), "r", 0) { // waits until the item is stored
@@ -75,7 +77,8 @@ func TestRepeatedAnnouncementNeitherRepeatsNorVoidsTheDraft(t *testing.T) {
 func TestIdleStreamHasAHeartbeatEvery15Seconds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w, events := httptest.NewRecorder(), make(chan event)
+		w := httptest.NewRecorder()
+		events := make(chan event)
 		time.AfterFunc(61*time.Second, func() { close(events) })
 		writeEvents(w, events)
 		require.Equal(t, "retry: 500\n"+strings.Repeat(": heartbeat\n", 4), w.Body.String())

@@ -42,7 +42,8 @@ func parseCursor(id string) (cursor, error) {
 
 // serveEvents sends a run's stages and its draft, and then its outcome.
 func serveEvents(w http.ResponseWriter, r *http.Request, e *flow.Engine, agent *flow.Workflow[request, string]) {
-	ctx, id := r.Context(), r.PathValue("id")
+	ctx := r.Context()
+	id := r.PathValue("id")
 	at, err := parseCursor(r.Header.Get("Last-Event-ID"))
 	if err != nil {
 		http.Error(w, "Last-Event-ID must be the ID of an event", http.StatusBadRequest)

@@ -49,7 +49,8 @@ func (s *service) newEngine() *flow.Engine {
 
 // do sends a request. header alternates names and values.
 func (s *service) do(method, path string, header ...string) *httptest.ResponseRecorder {
-	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(s.t.Context(), method, path, nil)
+	w := httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(s.t.Context(), method, path, nil)
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
 	}

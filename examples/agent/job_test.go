@@ -134,7 +134,8 @@ func TestChildThatCompletesDoesNotHideACancellation(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	for _, stage := range []string{"research", "draft"} {
 		s := newService(t, echoTool)
-		e, w := s.newEngine(), new(workflows)
+		e := s.newEngine()
+		w := new(workflows)
 		outlast := func(c *flow.Context) (string, error) {
 			if c.RunID() == childID("r", stage) {
 				_ = flow.Sleep(c, "until cancelled", time.Hour)

@@ -48,7 +48,8 @@ func (a *Account) onOpen(s *Step) {
 
 func (a *Account) onCharge(s *Step) {
 	c := a.Charges[s.Event.Order]
-	c.Amount, c.Payer = s.Event.Amount, s.Event.Payer
+	c.Amount = s.Event.Amount
+	c.Payer = s.Event.Payer
 	a.Charges[s.Event.Order] = c
 	if c.Payer == payerPrompt {
 		a.pay(s)

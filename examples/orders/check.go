@@ -25,7 +25,10 @@ func runChecks(state *FinalState, cfg config) []harness.Check {
 // cancelled. On a slow machine, an order may also be cancelled because its payment arrived late.
 func checkOrders(state *FinalState, cfg config) harness.Check {
 	var result harness.Check
-	shipped, unpaid, late, reminded := 0, 0, 0, 0
+	shipped := 0
+	unpaid := 0
+	late := 0
+	reminded := 0
 	for n := range cfg.Orders {
 		id := orderID(n)
 		stored, ok := state.Orders[id]
@@ -60,7 +63,9 @@ func checkOrders(state *FinalState, cfg config) harness.Check {
 // checkPayments verifies that each payment was applied to its account exactly once.
 func checkPayments(state *FinalState) harness.Check {
 	var result harness.Check
-	paid, refunded, correct := 0, 0, 0
+	paid := 0
+	refunded := 0
+	correct := 0
 	for id, stored := range state.Orders {
 		o := stored.Machine
 		account, ok := state.Accounts[o.Plan.Account]
@@ -194,7 +199,8 @@ const defaultTraceMax = 200
 // applied an event twice, and that the total number of commits is as expected.
 func checkSteps(state *FinalState) harness.Check {
 	var result harness.Check
-	commits, ignored := int64(0), 0
+	commits := int64(0)
+	ignored := 0
 	state.forEachExecution(func(h *mongostore.Header, trace []TraceStep, _ Pending) {
 		commits += h.Version
 		if int64(len(trace)) != min(h.Version, defaultTraceMax) {

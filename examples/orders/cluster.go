@@ -18,7 +18,10 @@ import (
 )
 
 // The primary shard holds the unsharded collections: the counters and the ledger.
-const primaryShard, killedShard = 0, 1
+const (
+	primaryShard = 0
+	killedShard  = 1
+)
 
 // cluster is the private sharded cluster of a run with -sharded.
 type cluster struct {
@@ -53,7 +56,8 @@ func runShardedDemo(ctx context.Context, cfg config, out *harness.Screen) error 
 	if err := c.shardExecutions(ctx); err != nil {
 		return err
 	}
-	cfg.URI, cfg.cluster = c.URI(), c
+	cfg.URI = c.URI()
+	cfg.cluster = c
 	return runDemo(ctx, cfg, out)
 }
 

@@ -114,7 +114,8 @@ func placeOrderThatShips(t *testing.T, store *mongostore.Store, cfg config) {
 	t.Helper()
 	engine := newEngine(store, "test")
 	engine.Now = func() time.Time { return time.Now().Add(time.Hour) }
-	id, plan := orderID(0), planOrder(cfg.Seed, 0, cfg.Orders, cfg.payWait)
+	id := orderID(0)
+	plan := planOrder(cfg.Seed, 0, cfg.Orders, cfg.payWait)
 	_, err := engine.Start(t.Context(), id, "start:"+id, Event{Name: "start", Order: id, Plan: &plan})
 	require.NoError(t, err)
 }

@@ -89,7 +89,8 @@ const noTransitionNote = "ignores the event: no transition"
 func (e *Engine) apply(m Machine, eventID string, ev Event, ch *mongostore.Changes) {
 	h := m.ExecutionHeader()
 	if h.Version == 0 {
-		h.DefinitionID, h.Status = kindOf(h.ID), statusActive
+		h.DefinitionID = kindOf(h.ID)
+		h.Status = statusActive
 	}
 	s := &Step{Event: ev, Now: e.Now(), header: h, changes: ch}
 	if !m.Handle(s) {

@@ -15,8 +15,12 @@ import (
 // is killed before its ack.
 func TestOrdersRunToCompletion(t *testing.T) {
 	t.Parallel()
-	const order, account = "order:1", "account:01"
-	remind, void := Event{Name: "remind", Order: order, From: order}, Event{Name: "void", Order: order, From: order}
+	const (
+		order   = "order:1"
+		account = "account:01"
+	)
+	remind := Event{Name: "remind", Order: order, From: order}
+	void := Event{Name: "void", Order: order, From: order}
 	paid := []any{Event{Name: postingPayment, Order: order, From: account, Amount: 250}, Event{Name: "paid", Order: order, From: account}}
 	for payer, want := range map[string]struct {
 		status        string

@@ -83,12 +83,15 @@ type Step struct {
 
 // GoTo moves the machine to node.
 func (s *Step) GoTo(node string) {
-	s.header.Status, s.header.ActivePath = statusActive, node
+	s.header.Status = statusActive
+	s.header.ActivePath = node
 }
 
 // Finish ends the machine.
 func (s *Step) Finish(status, outcome string) {
-	s.header.Status, s.header.Outcome, s.header.ActivePath = status, outcome, ""
+	s.header.Status = status
+	s.header.Outcome = outcome
+	s.header.ActivePath = ""
 	s.note("%s: %s", status, outcome)
 }
 

@@ -74,7 +74,8 @@ func (cfg config) storeConfig() mongostore.Config {
 	if cfg.sharded {
 		store.SeqBlock = shardedSeqBlock
 		if cfg.IsWorker() { // the relay retries a delivery that times out
-			store.OpTimeout, store.OutcomeTimeout = shardedOpTimeout, shardedOpTimeout/4
+			store.OpTimeout = shardedOpTimeout
+			store.OutcomeTimeout = shardedOpTimeout / 4
 		}
 	}
 	return store

@@ -19,7 +19,10 @@ func TestMonitorStaysOpenAfterTheDemo(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	cfg := smallConfig(server, database)
-	cfg.Orders, cfg.Workers, cfg.Kills, cfg.monitor = 1, 1, 0, true
+	cfg.Orders = 1
+	cfg.Workers = 1
+	cfg.Kills = 0
+	cfg.monitor = true
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	output, screen := io.Pipe()

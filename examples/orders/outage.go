@@ -36,11 +36,13 @@ func (s *shop) runWhileChunksMove(ctx context.Context, c *cluster, target int) e
 // runOutage kills a shard, keeps placing orders, and restarts the shard. It then places the same orders again,
 // because those of the dead shard have failed; the others are deduplicated.
 func (s *shop) runOutage(ctx context.Context, c *cluster) error {
-	name, process := mongod.ShardName(killedShard), c.Shards()[killedShard][0]
+	name := mongod.ShardName(killedShard)
+	process := c.Shards()[killedShard][0]
 	if err := process.Kill(); err != nil {
 		return err
 	}
-	killed, first := time.Now(), s.started
+	killed := time.Now()
+	first := s.started
 	s.screen.Line("  shard %s is down: sent SIGKILL after %d orders and %d chunk moves", name, s.finished, c.chunksMoved.Load())
 	if err := s.placeOrdersDuringOutage(ctx, c); err != nil {
 		return err

@@ -30,7 +30,8 @@ func parcelID(order, region string) string { return "parcel:" + order + ":" + re
 func (p *Parcel) Handle(s *Step) bool { return parcelTransitions.apply(p, s) }
 
 func (p *Parcel) onStart(s *Step) {
-	p.Region, p.Takes = s.Event.Region, s.Event.Takes
+	p.Region = s.Event.Region
+	p.Takes = s.Event.Takes
 	p.Starts++
 	s.GoTo(nodePacking)
 	s.SetTimer(packingTimer, p.Takes)

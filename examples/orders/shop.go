@@ -48,7 +48,8 @@ func (s *shop) run(ctx context.Context, target int) error {
 			return err
 		}
 		if before := s.finished; s.started-len(open) > before {
-			s.finished, s.lastProgress = s.started-len(open), time.Now()
+			s.finished = s.started - len(open)
+			s.lastProgress = time.Now()
 		}
 		s.showProgress(open)
 		if err := s.killWorkers(); err != nil {

@@ -42,14 +42,16 @@ func orderTimeline(state *FinalState, id string) []timelineRow {
 // pickOrderToShow prefers an order that was shipped after a reminder, and then the order that the most
 // workers handled.
 func pickOrderToShow(state *FinalState) string {
-	best, bestScore := "", -1
+	best := ""
+	bestScore := -1
 	for id, stored := range state.Orders {
 		score := len(workerNames(orderTimeline(state, id)))
 		if o := stored.Machine; o.Status == statusDone && o.Reminders > 0 {
 			score += 1000
 		}
 		if score > bestScore || score == bestScore && id < best {
-			best, bestScore = id, score
+			best = id
+			bestScore = score
 		}
 	}
 	return best

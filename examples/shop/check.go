@@ -66,7 +66,8 @@ func runChecks(state *FinalState, cfg config, deadLetter outbox.Delivery) []harn
 // checkOrders verifies that each accepted order exists with its event, and that declined orders left neither.
 func checkOrders(state *FinalState, cfg config) harness.Check {
 	var result harness.Check
-	expected, declines := map[string]bool{}, 0
+	expected := map[string]bool{}
+	declines := 0
 	for n := range cfg.Orders {
 		plan, declined := planOrder(cfg, n)
 		o, exists := state.Orders[plan.ID]
@@ -101,7 +102,8 @@ func checkOrders(state *FinalState, cfg config) harness.Check {
 func checkMails(state *FinalState) harness.Check {
 	var result harness.Check
 	mails := map[string]int{}
-	sent, repeats := 0, int64(0)
+	sent := 0
+	repeats := int64(0)
 	for customer, box := range state.Boxes {
 		repeats += box.Repeats
 		for _, m := range box.Mails {

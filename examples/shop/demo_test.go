@@ -68,7 +68,10 @@ func TestChecksDetectCorruption(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, s.run(t.Context()))
 
-	const placed, declined = "order-00000", "order-00005"
+	const (
+		placed   = "order-00000"
+		declined = "order-00005"
+	)
 	plan, _ := planOrder(cfg, 0)
 	customer := plan.Customer
 	box := func(w *FinalState, change func(*Mailbox)) {
@@ -196,6 +199,9 @@ func TestParseFlags(t *testing.T) {
 	child, err := parseFlags(append(cfg.workerArgs(), "-worker", "2"))
 	require.NoError(t, err)
 	want := cfg
-	want.Worker, want.URI, want.Keep, want.Kills = 2, "mongodb://other", true, child.Kills
+	want.Worker = 2
+	want.URI = "mongodb://other"
+	want.Keep = true
+	want.Kills = child.Kills
 	require.Equal(t, want, child, "a worker gets the parent's settings")
 }

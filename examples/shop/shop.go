@@ -108,7 +108,8 @@ func (s *shop) runUntil(ctx context.Context, reached func(outbox.Stats) bool) er
 			return err
 		}
 		if stats.Completed > s.completed {
-			s.completed, s.lastProgress = stats.Completed, time.Now()
+			s.completed = stats.Completed
+			s.lastProgress = time.Now()
 		}
 		s.maxWaiting = max(s.maxWaiting, stats.Waiting)
 		s.screen.Progress("  %d/%d orders placed · %d delivered, %d due or running, %d waiting behind others, %d dead",

@@ -145,7 +145,8 @@ func parseItem(text string) (item listItem, ok bool) {
 // withSundayAsZero rewrites a day of week that is 7, or a range from a later day to Sunday, which the parser rejects.
 func (item listItem) withSundayAsZero() string {
 	const sunday = 7
-	first, last := dayNumber(item.first), dayNumber(item.last)
+	first := dayNumber(item.first)
+	last := dayNumber(item.last)
 	if first > 0 && last == 0 {
 		last = sunday
 	}

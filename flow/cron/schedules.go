@@ -108,7 +108,8 @@ func (s *Schedules) Set(ctx context.Context, id string, spec Spec) error {
 	if _, err := spec.parse(); err != nil {
 		return err
 	}
-	first, edit := runformat.CronState{Format: runformat.CronFormat}, runformat.CronEdit{CronSpec: runformat.CronSpec(spec)}
+	first := runformat.CronState{Format: runformat.CronFormat}
+	edit := runformat.CronEdit{CronSpec: runformat.CronSpec(spec)}
 	_, err := s.own.SignalWithStart(ctx, s.ownRunID(id), toJSON(first), runformat.CronSignal, toJSON(edit), "")
 	return err
 }

@@ -34,7 +34,8 @@ func (e *Executions) OldestFailure(ctx context.Context) (oldest Failure, _ error
 		for _, s := range rows {
 			oldest = oldest.older(Failure{s.Entry.EntryID(), s.Since, s.LastError})
 		}
-		if cursor = next; err != nil || next == "" || !oldest.Since.IsZero() {
+		cursor = next
+		if err != nil || next == "" || !oldest.Since.IsZero() {
 			return oldest, err
 		}
 	}
@@ -47,7 +48,8 @@ func (d *Deliveries) OldestFailure(ctx context.Context) (oldest Failure, _ error
 		for _, row := range rows {
 			oldest = oldest.older(Failure{row.ID, row.StuckSince, row.LastError})
 		}
-		if cursor = next; err != nil || next == "" || !oldest.Since.IsZero() {
+		cursor = next
+		if err != nil || next == "" || !oldest.Since.IsZero() {
 			return oldest, err
 		}
 	}

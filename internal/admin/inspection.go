@@ -99,7 +99,8 @@ func FindStepTime(fields []bson.RawElement) (index int, at time.Time) {
 			return i, stamp
 		}
 		if date, ok := field.Value().TimeOK(); ok && !date.IsZero() && index < 0 {
-			index, at = i, date
+			index = i
+			at = date
 		}
 	}
 	return index, at

@@ -68,7 +68,8 @@ func (r *report) addFlow(topology string, line []byte) error {
 
 // flowHeadline returns the sentences for the README, over all topologies. It hides no violation.
 func (r *report) flowHeadline() string {
-	sum, hasFailed := map[string]int64{}, false
+	sum := map[string]int64{}
+	hasFailed := false
 	for _, rec := range r.flows {
 		for field, value := range rec {
 			n, _ := value.(float64)

@@ -28,7 +28,8 @@ func (r *report) writeMutants(out pages) error {
 		return err
 	}
 	for _, row := range mutantRow.FindAllStringSubmatch(string(text), -1) {
-		name, test := row[1], row[2]
+		name := row[1]
+		test := row[2]
 		exists := slices.ContainsFunc(mutation.Edits, func(e mutation.Edit) bool { return e.Rule == name })
 		if _, hasRecord := r.mutants[name]; exists && !hasRecord {
 			r.mutants[name] = record{Test: strings.Trim(test, "`"), Caught: test != notCaught}

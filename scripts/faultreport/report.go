@@ -164,7 +164,8 @@ func (r *report) addLine(line []byte) error {
 		r.histories[rec.Kind] = r.histories[rec.Kind].plus(rec)
 	default:
 		if rec.Shared {
-			rec.Injected, rec.LostReplies = 0, 0
+			rec.Injected = 0
+			rec.LostReplies = 0
 		}
 		r.faults[rec.Kind] = r.faults[rec.Kind].plus(rec)
 		r.durations[rec.Duration] = true

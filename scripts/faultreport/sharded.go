@@ -32,7 +32,8 @@ func (r *report) shardedTable() string {
 	var total record
 	notes := ""
 	for _, version := range slices.Sorted(maps.Keys(r.sharded)) {
-		results, label := r.sharded[version], version
+		results := r.sharded[version]
+		label := version
 		for _, row := range results.faultRows() {
 			t.Row(append([]any{label}, row...)...)
 			label = ""

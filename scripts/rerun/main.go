@@ -50,7 +50,8 @@ func rerun(prefix, earlier, later string, command []string) error {
 		return err
 	}
 	cmd := exec.Command(command[0], slices.Concat(command[1:], []string{"-run", runPattern(selected)}, packagesOf(selected))...)
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {
 		return err
 	}
@@ -96,7 +97,8 @@ func readTests(file string, matches func(event) bool) (map[test]bool, error) {
 func runPattern(tests map[test]bool) string {
 	namesByParent := map[string][]string{}
 	for t := range tests {
-		path, parent := strings.Split(t.Test, "/"), ""
+		path := strings.Split(t.Test, "/")
+		parent := ""
 		for _, name := range path[:len(path)-1] {
 			parent += "^" + regexp.QuoteMeta(name) + "$/"
 		}

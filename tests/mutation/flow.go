@@ -74,8 +74,8 @@ var flowEdits = []Edit{
 	},
 	{
 		Rule: "flow: Transaction inserts its checkpoint outside the transaction", File: "flow/transaction.go",
-		Old: "t.result, t.isTransactionCommitted = cp, true",
-		New: "t.result = cp",
+		Old: "t.isTransactionCommitted = true",
+		New: "",
 	},
 	{
 		Rule: "flow: a step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",

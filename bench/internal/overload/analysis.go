@@ -102,7 +102,10 @@ func findRecovery(jobs []job, p period, window, normalP90 time.Duration) time.Du
 	for start := p.start; start <= p.end-window; start += window {
 		if latencyP90(scheduledIn(jobs, period{start, start + window})) > normalFactor*normalP90 {
 			consecutive = 0
-		} else if consecutive++; consecutive == normalWindows {
+			continue
+		}
+		consecutive++
+		if consecutive == normalWindows {
 			return start - (normalWindows-1)*window - p.start
 		}
 	}

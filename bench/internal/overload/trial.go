@@ -109,7 +109,8 @@ func (t *trial) measure(ctx context.Context) (Figures, error) {
 		f.FirstError = firstError.Error()
 	}
 	if end := findBacklogEnd(jobs, overload); end <= overload.end+t.MaxBacklog {
-		f.Backlog, f.Recovery = toSeconds(end-overload.end), toSeconds(findRecovery(jobs, t.limitRecovery(end, loadEnd), t.Window, normalP90))
+		f.Backlog = toSeconds(end - overload.end)
+		f.Recovery = toSeconds(findRecovery(jobs, t.limitRecovery(end, loadEnd), t.Window, normalP90))
 	}
 	return f, nil
 }

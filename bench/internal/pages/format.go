@@ -26,7 +26,8 @@ func (t table) format(r *results) string {
 	headings := []string{""}
 	var series []string
 	for _, c := range t.columns {
-		headings, series = append(headings, c.heading), append(series, c.series)
+		headings = append(headings, c.heading)
+		series = append(series, c.series)
 	}
 	if t.hasRatio {
 		headings = append(headings, "ratio")
@@ -66,11 +67,13 @@ func (r row) formatValues(series ...string) (values []string, unit string) {
 		unit = "µs"
 		for _, s := range series {
 			if r.values[s] >= 999.5 {
-				format, unit = formatMicrosAsMillis, "ms"
+				format = formatMicrosAsMillis
+				unit = "ms"
 			}
 		}
 	case r.unit == "s":
-		format, unit = func(v float64) string { return fmt.Sprintf("%.2f", v) }, "s"
+		format = func(v float64) string { return fmt.Sprintf("%.2f", v) }
+		unit = "s"
 	case r.unit != "per second" && !strings.HasSuffix(r.unit, "/s"):
 		unit = r.unit
 	}

@@ -23,7 +23,8 @@ var limitLines = []struct{ name, label, series, caption string }{
 
 // formatLimits omits the rows that have no results, because each results file gets them from a command of its own.
 func formatLimits(r *results) string {
-	out, isEmpty := markdown.NewTable("", "`flow`", "compared with"), true
+	out := markdown.NewTable("", "`flow`", "compared with")
+	isEmpty := true
 	for _, l := range limitLines {
 		if _, ok := r.rows[l.name]; !ok {
 			continue
@@ -33,7 +34,8 @@ func formatLimits(r *results) string {
 			series = append(series, l.series)
 		}
 		values, unit := r.find(l.name, series...).formatValues(series...)
-		label, comparison := l.label, ""
+		label := l.label
+		comparison := ""
 		if unit == "%" || unit == "µs" || unit == "ms" { // the labels name the other units
 			label += ", " + unit
 		}

@@ -53,7 +53,8 @@ func Open(ctx context.Context, db *mongo.Database, seqBlock int) (*Store, error)
 
 // Create commits a new execution.
 func (s *Store) Create(ctx context.Context, id string, shape sample.Shape) error {
-	order, changes := NewOrder(id), mongostore.Changes{}
+	order := NewOrder(id)
+	changes := mongostore.Changes{}
 	if shape.Small {
 		order.State = sample.State{}
 	}

@@ -43,7 +43,8 @@ func checkDigests(s *finalState) harness.Check {
 // checkEffects counts by tool and input, not by key. A key that changes between attempts therefore shows as an
 // effect that was applied twice, and a key that two steps share as a missing effect.
 func checkEffects(s *finalState) harness.Check {
-	applied, total := map[effect]int{}, 0
+	applied := map[effect]int{}
+	total := 0
 	for _, call := range s.calls {
 		if call.isApplied {
 			applied[call.effect]++

@@ -40,18 +40,21 @@ func (c modelCall) receipt() time.Time { return c.received }
 
 // classifyModelCalls returns the calls of the model in the order of their receipt.
 func classifyModelCalls(s *finalState) (calls []modelCall) {
-	spans, lastByKey := spansByResult(s.calls), map[string]int{}
+	spans := spansByResult(s.calls)
+	lastByKey := map[string]int{}
 	for _, c := range s.calls {
 		if !c.usesModel() {
 			continue
 		}
 		next := modelCall{call: c, readyAt: spans[c.in].to}
 		if i, ok := lastByKey[c.key]; ok {
-			if next.repeat = s.explainRepeat(calls[i].call, c); next.repeat != noRepeat {
+			next.repeat = s.explainRepeat(calls[i].call, c)
+			if next.repeat != noRepeat {
 				calls[i].replacedAt = c.received
 			}
 		}
-		lastByKey[c.key], calls = len(calls), append(calls, next)
+		lastByKey[c.key] = len(calls)
+		calls = append(calls, next)
 	}
 	return calls
 }
@@ -104,7 +107,8 @@ func checkRate(all []modelCall, quota flow.Quota) harness.Check {
 	var calls []modelCall
 	repeats := map[repeatCause]int{}
 	for _, c := range all {
-		if repeats[c.repeat]++; c.repeat == noRepeat {
+		repeats[c.repeat]++
+		if c.repeat == noRepeat {
 			calls = append(calls, c)
 		}
 	}
@@ -118,7 +122,8 @@ func checkRate(all []modelCall, quota flow.Quota) harness.Check {
 
 // checkTenantTokens exempts the same repeats as checkRate.
 func checkTenantTokens(all []modelCall, runs int, quota flow.Quota) harness.Check {
-	tenantOf, byTenant := map[effect]string{}, map[string][]modelCall{}
+	tenantOf := map[effect]string{}
+	byTenant := map[string][]modelCall{}
 	for i := range runs {
 		p := planRun(i)
 		for _, e := range p.modelCalls() {
@@ -126,7 +131,8 @@ func checkTenantTokens(all []modelCall, runs int, quota flow.Quota) harness.Chec
 		}
 	}
 	for _, c := range all {
-		if tenant := tenantOf[c.effect]; c.repeat == noRepeat {
+		tenant := tenantOf[c.effect]
+		if c.repeat == noRepeat {
 			byTenant[tenant] = append(byTenant[tenant], c)
 		}
 	}
@@ -136,13 +142,15 @@ func checkTenantTokens(all []modelCall, runs int, quota flow.Quota) harness.Chec
 // checkTokens applies the quota to each group of calls. A rate counts the starts of steps, and the model receives each call some time
 // later. So a call counts against a period only if both its earliest possible start and its receipt are in that period.
 func checkTokens(subject string, groups map[string][]modelCall, quota flow.Quota) (c harness.Check) {
-	received, begun := 0, 0
+	received := 0
+	begun := 0
 	for name, calls := range groups {
 		n := peakInPeriod(calls, quota.Per, modelCall.notBefore)
 		if n >= quota.Rate {
 			c.Failf("the rate of %s was exceeded by a whole call and at least %d more tokens", name, n-quota.Rate)
 		}
-		received, begun = max(received, peakInPeriod(calls, quota.Per, modelCall.receipt)), max(begun, n)
+		received = max(received, peakInPeriod(calls, quota.Per, modelCall.receipt))
+		begun = max(begun, n)
 	}
 	c.Summary = fmt.Sprintf("at most %d tokens plus one call for %s in any %v (quota %d)", received, subject, quota.Per, quota.Rate)
 	if received >= quota.Rate && begun < quota.Rate {
@@ -159,10 +167,13 @@ func peakInPeriod(calls []modelCall, period time.Duration, start func(modelCall)
 		return i
 	}
 	for _, first := range calls {
-		from, sum, largest := start(first), 0, 0
+		from := start(first)
+		sum := 0
+		largest := 0
 		for _, c := range calls[firstAt(from):firstAt(from.Add(period))] {
 			if !start(c).Before(from) {
-				sum, largest = sum+c.tokens(), max(largest, c.tokens())
+				sum += c.tokens()
+				largest = max(largest, c.tokens())
 			}
 		}
 		peak = max(peak, sum-largest)
@@ -172,7 +183,8 @@ func peakInPeriod(calls []modelCall, period time.Duration, start func(modelCall)
 
 // checkTenants counts a run from the receipt of its first call to the end of its last. It holds its slot for longer.
 func checkTenants(s *finalState, quota int) harness.Check {
-	spans, byTenant := spansByResult(s.calls), map[string][]span{}
+	spans := spansByResult(s.calls)
+	byTenant := map[string][]span{}
 	for i := range s.results {
 		p := planRun(i)
 		if first, ok := spans[p.effects[0].result()]; ok {
@@ -183,7 +195,8 @@ func checkTenants(s *finalState, quota int) harness.Check {
 	peak := 0
 	for tenant, runs := range byTenant {
 		n := peakOverlap(runs)
-		if peak = max(peak, n); n > quota {
+		peak = max(peak, n)
+		if n > quota {
 			c.Failf("%s had %d runs at once", tenant, n)
 		}
 	}
@@ -193,7 +206,8 @@ func checkTenants(s *finalState, quota int) harness.Check {
 
 // medianWaits returns how long a step's input had existed when the model received it. That depends on the machine, so it is no check.
 func medianWaits(s *finalState) (paying, others time.Duration) {
-	spans, waits := spansByResult(s.calls), map[bool][]time.Duration{}
+	spans := spansByResult(s.calls)
+	waits := map[bool][]time.Duration{}
 	for i := range s.results {
 		p := planRun(i)
 		for _, e := range p.modelCalls() {
@@ -203,7 +217,8 @@ func medianWaits(s *finalState) (paying, others time.Duration) {
 		}
 	}
 	median := func(all []time.Duration) time.Duration {
-		if slices.Sort(all); len(all) == 0 {
+		slices.Sort(all)
+		if len(all) == 0 {
 			return 0
 		}
 		return all[len(all)/2].Round(time.Millisecond)
@@ -231,7 +246,8 @@ func peakOverlap(spans []span) (peak int) {
 	var starts, ends []time.Time
 	for _, s := range spans {
 		if s.from.Before(s.to) {
-			starts, ends = append(starts, s.from), append(ends, s.to)
+			starts = append(starts, s.from)
+			ends = append(ends, s.to)
 		}
 	}
 	slices.SortFunc(starts, time.Time.Compare)

@@ -34,7 +34,8 @@ func requireCheck(t *testing.T, c harness.Check, passes bool, want string) {
 
 func TestConcurrencyCheck(t *testing.T) {
 	t.Parallel()
-	c, search := draftCall, call{effect: effect{"search", "q"}, received: atMillis(0), ended: atMillis(900)}
+	c := draftCall
+	search := call{effect: effect{"search", "q"}, received: atMillis(0), ended: atMillis(900)}
 	for name, tt := range map[string]struct {
 		calls  []call
 		passes bool
@@ -59,7 +60,8 @@ func TestConcurrencyCheck(t *testing.T) {
 
 func TestRateCheck(t *testing.T) {
 	t.Parallel()
-	c, input := draftCall, call{effect: effect{"summarize", "q"}, key: "input", received: atMillis(-9000), ended: atMillis(0)}
+	c := draftCall
+	input := call{effect: effect{"summarize", "q"}, key: "input", received: atMillis(-9000), ended: atMillis(0)}
 	neverQueued := call{effect: effect{"draft", input.result()}, key: "b", received: atMillis(20), ended: atMillis(30)}
 	for name, tt := range map[string]struct {
 		calls  []call
@@ -97,7 +99,8 @@ func TestTenantTokensCheck(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			calls := []call{draftCall("a", "1", 0, 10, 20), draftCall("b", "1", 0, 30, 40)}
-			calls[0].effect, calls[1].effect = planRun(0).draft, planRun(tt.secondRun).draft
+			calls[0].effect = planRun(0).draft
+			calls[1].effect = planRun(tt.secondRun).draft
 			quota := flow.Quota{Rate: tt.rate, Per: 3 * time.Second}
 			requireCheck(t, checkTenantTokens(classified(calls), maxUsers, quota), tt.passes, tt.want)
 		})

@@ -27,7 +27,9 @@ func TestDemo(t *testing.T) {
 	server := mongotest.Standalone(t)
 	_, database := server.Database(t)
 	cfg := config{uri: server.URI(), database: database, service: service, runs: 10, workers: 2, kills: 1, toolTime: 20 * time.Millisecond}
-	cfg.lease, cfg.tenantRuns, cfg.tenantTokens = time.Second, 5, 3_500
+	cfg.lease = time.Second
+	cfg.tenantRuns = 5
+	cfg.tenantTokens = 3_500
 	cfg.model = flow.Quota{Concurrency: 2, Rate: 4_000, Per: time.Second}
 
 	var out bytes.Buffer
@@ -40,7 +42,8 @@ func TestDemo(t *testing.T) {
 // Each case changes the calls or the results of a correct service in one way, and a check must detect it.
 func TestChecksDetectFaults(t *testing.T) {
 	t.Parallel()
-	p, digest := planRun(0), effect{digestTool, "midnight"}
+	p := planRun(0)
+	digest := effect{digestTool, "midnight"}
 	for name, tt := range map[string]struct {
 		corrupt func(s *finalState) // the first call is killed, and the second repeats it
 		want    string

@@ -66,7 +66,8 @@ func (d *driver) run(ctx context.Context) *finalState {
 	d.awaitDigests(ctx, state)
 	// The nightly job goes on, so ignore the runs that it has begun since.
 	state.calls = slices.DeleteFunc(d.tools.log(), func(c call) bool { return c.tool == digestTool && state.digests[c.in] == "" })
-	state.killedAt, state.lease = d.tools.fleet.killTimes(), d.cfg.lease
+	state.killedAt = d.tools.fleet.killTimes()
+	state.lease = d.cfg.lease
 	return state
 }
 
@@ -94,10 +95,12 @@ func (d *driver) watchModelQueue(ctx context.Context) {
 }
 
 func (d *driver) showProgressUntilStalled(ctx context.Context) {
-	last, lastChange := int64(0), time.Now()
+	last := int64(0)
+	lastChange := time.Now()
 	for ctx.Err() == nil && time.Since(lastChange) < stallTimeout+2*stepsPerRun*d.cfg.toolTime {
 		if n := d.finished.Load(); n != last {
-			last, lastChange = n, time.Now()
+			last = n
+			lastChange = time.Now()
 		}
 		calls := d.tools.log()
 		d.out.Progress("%d of %d runs finished · %d tool calls · %s", last, d.cfg.runs, len(calls), pluralize(countKills(calls), "kill"))

@@ -40,7 +40,8 @@ type process struct {
 func (f *fleet) start() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.running, f.killedAt = map[string]*process{}, map[string]time.Time{}
+	f.running = map[string]*process{}
+	f.killedAt = map[string]time.Time{}
 	for range f.cfg.workers {
 		if err := f.startProcess(); err != nil {
 			return err

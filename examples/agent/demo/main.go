@@ -39,7 +39,9 @@ func main() { harness.Main(harness.Program{Name: "agent"}, parseFlags, nil, runD
 func parseFlags(args []string) (config, error) {
 	cfg := config{database: fmt.Sprintf("agent_demo_%06x", rand.Uint32()>>8)}
 	// With the default flags, the users ask for more than these quotas admit. A busy machine may not reach the rates.
-	cfg.tenantRuns, cfg.tenantTokens, cfg.model = 9, 7_500, flow.Quota{Concurrency: 60, Rate: 60_000, Per: 3 * time.Second}
+	cfg.tenantRuns = 9
+	cfg.tenantTokens = 7_500
+	cfg.model = flow.Quota{Concurrency: 60, Rate: 60_000, Per: 3 * time.Second}
 	cfg.lease = 3 * time.Second // lets the demo end in seconds; a busy machine cannot extend a much shorter one in time
 	flags := flag.NewFlagSet("agent", flag.ExitOnError)
 	flags.StringVar(&cfg.uri, "uri", os.Getenv("MONGOSTORE_TEST_URI"), "connection string of the MongoDB `server`; default: MONGOSTORE_TEST_URI")

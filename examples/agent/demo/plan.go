@@ -20,10 +20,12 @@ type plan struct {
 func planRun(i int) plan {
 	p := plan{id: fmt.Sprintf("run-%d", i), question: fmt.Sprintf("question %d", i), decision: "approve"}
 	tenant := i / (maxUsers / tenants) % tenants // each has the same number of users
-	p.tenant, p.isPaying = fmt.Sprintf("tenant-%d", tenant), tenant%5 == 4
+	p.tenant = fmt.Sprintf("tenant-%d", tenant)
+	p.isPaying = tenant%5 == 4
 	lastTool := "publish"
 	if i%5 == 4 {
-		p.decision, lastTool = "reject", "discard"
+		p.decision = "reject"
+		lastTool = "discard"
 	}
 	search := effect{"search", p.question}
 	summary := effect{"summarize", search.result()}

@@ -50,13 +50,17 @@ func (s *stream) read(ctx context.Context, url string) {
 	if s.lastID != "" {
 		s.resumes++
 	}
-	for lines, id := bufio.NewScanner(resp.Body), s.lastID; lines.Scan(); {
+	id := s.lastID
+	lines := bufio.NewScanner(resp.Body)
+	for lines.Scan() {
 		var ev event
 		switch field, value, _ := strings.Cut(lines.Text(), ": "); {
 		case field == "id":
 			id = value
 		case field == "data" && json.Unmarshal([]byte(value), &ev) == nil: // a kill may cut the line short
-			s.lastID, s.outcome, s.pieces = id, ev.Outcome, append(s.pieces, ev)
+			s.lastID = id
+			s.outcome = ev.Outcome
+			s.pieces = append(s.pieces, ev)
 			if ev.Discard {
 				s.discards++
 				s.pieces = slices.DeleteFunc(s.pieces, func(piece event) bool { return piece.Attempt == ev.Attempt })
@@ -66,9 +70,11 @@ func (s *stream) read(ctx context.Context, url string) {
 }
 
 func checkStreams(s *finalState) (c harness.Check) {
-	resumes, discards := 0, 0
+	resumes := 0
+	discards := 0
 	for i, got := range s.streams {
-		resumes, discards = resumes+got.resumes, discards+got.discards
+		resumes += got.resumes
+		discards += got.discards
 		var draft strings.Builder
 		for _, piece := range got.pieces {
 			draft.WriteString(piece.Text)

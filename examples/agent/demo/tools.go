@@ -115,7 +115,8 @@ func (s *toolServer) killIfDue(caller string, step int) bool {
 func (s *toolServer) log() []call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	calls, now := slices.Clone(s.calls), time.Now()
+	calls := slices.Clone(s.calls)
+	now := time.Now()
 	for i := range calls {
 		if calls[i].ended.IsZero() {
 			calls[i].ended = now

@@ -24,7 +24,8 @@ func PrintChecks(out io.Writer, checks []Check) bool {
 	for _, c := range checks {
 		status := "ok  "
 		if len(c.Failures) > 0 {
-			passed, status = false, "FAIL"
+			passed = false
+			status = "FAIL"
 		}
 		fmt.Fprintf(out, "  %s %s\n", status, c.Summary)
 		slices.Sort(c.Failures)

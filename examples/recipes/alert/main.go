@@ -152,7 +152,8 @@ func (r *report) listFailingRuns(ctx context.Context, e *flow.Engine) {
 			return
 		}
 		r.addf("%s (%s) has been failing for %v, attempt %d: %q", run.Summary.ID, run.Call, age(run.Since), run.Attempts, run.Error)
-		if listed++; listed == maxStuck {
+		listed++
+		if listed == maxStuck {
 			return
 		}
 	}

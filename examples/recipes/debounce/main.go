@@ -20,7 +20,8 @@ import (
 
 // index waits until a second has passed without an edit, or 100 edits have arrived, and then indexes the latest text.
 func index(c *flow.Context, document string) (string, error) {
-	latest, hasEdit := "", false
+	latest := ""
+	hasEdit := false
 	for range 100 {
 		text, err := flow.WaitForSignal[string](c, "edit", time.Second)
 		if errors.Is(err, flow.ErrTimeout) {
@@ -28,7 +29,8 @@ func index(c *flow.Context, document string) (string, error) {
 		} else if err != nil {
 			return "", err
 		}
-		latest, hasEdit = text, true
+		latest = text
+		hasEdit = true
 	}
 	if !hasEdit { // a wait skips an edit that does not decode
 		return "", nil
@@ -73,7 +75,8 @@ func main() {
 	check(err)
 	e, err := flow.New(store, flow.Options{Strict: true})
 	check(err)
-	indexer, mailer := flow.Register(e, "index", index), flow.Register(e, "digest", digest)
+	indexer := flow.Register(e, "index", index)
+	mailer := flow.Register(e, "digest", digest)
 
 	for i, text := range []string{"a", "b", "c", "d", "e"} {
 		eventID := fmt.Sprint("event-", i)

@@ -74,7 +74,9 @@ func checkRuns(ctx context.Context, e *flow.Engine) (problems error) {
 
 func main() {
 	args := append(os.Args[1:], "", "", "")
-	release, action, id := releases[args[0]], args[1], args[2]
+	release := releases[args[0]]
+	action := args[1]
+	id := args[2]
 	if release == nil || action != "start" && action != "ship" && action != "check" {
 		log.Fatal("usage: deploy 1|2|3 start ID | ship ID | check")
 	}

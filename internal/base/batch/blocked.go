@@ -41,7 +41,8 @@ func (w Watch) Start(ctx context.Context, onBlocked func()) (stop func() (blocke
 		w.NewTimer = time.AfterFunc
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	sentAt, result := time.Now(), make(chan bool, 1)
+	sentAt := time.Now()
+	result := make(chan bool, 1)
 	timer := w.NewTimer(w.OverdueAfter, func() {
 		var probes sync.WaitGroup
 		blocked := w.awaitBlocked(ctx, sentAt, &probes)
@@ -71,7 +72,8 @@ func (w Watch) Run(ctx context.Context, send func(context.Context) error) (block
 func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.WaitGroup) bool {
 	blockedAges := make(chan time.Duration, w.Requests+1)
 	measure := func(probe func(context.Context) error) {
-		if began := time.Now(); probe(ctx) == nil {
+		began := time.Now()
+		if probe(ctx) == nil {
 			blockedAges <- min(w.maxExplainedAge(began.Sub(sentAt), time.Since(began)), w.DecideAfter)
 		}
 	}
@@ -83,7 +85,8 @@ func (w Watch) awaitBlocked(ctx context.Context, sentAt time.Time, probes *sync.
 		})
 	}
 	order := rand.Perm(w.Requests)
-	for sent, interval := 0, w.OverdueAfter; ctx.Err() == nil; interval *= 2 {
+	sent := 0
+	for interval := w.OverdueAfter; ctx.Err() == nil; interval *= 2 {
 		for total := min(max(2*sent, firstProbes), len(order)); sent < total; sent++ {
 			i := order[sent]
 			probes.Go(func() { measure(func(ctx context.Context) error { return w.Probe(ctx, i) }) })

@@ -177,7 +177,8 @@ func (g *Group[Request, Value]) startOrEnqueue(ctx context.Context, request Requ
 	}
 	queued = &call[Request, Value]{request: request, ctx: ctx, queuedAt: time.Now(), released: make(chan error, 1), reply: reply[Value]{done: make(chan struct{})}}
 	g.queue = append(g.queue, queued)
-	if g.outstanding++; g.outstanding == 1 {
+	g.outstanding++
+	if g.outstanding == 1 {
 		g.idleCh = make(chan struct{})
 	}
 	g.startBatchIfReady()
@@ -238,7 +239,8 @@ func (g *Group[Request, Value]) startBatchIfReady() {
 
 // markDone counts n queued requests as done, and wakes WaitIdle after the last. g.mu must be held.
 func (g *Group[Request, Value]) markDone(n int) {
-	if g.outstanding -= n; g.outstanding == 0 {
+	g.outstanding -= n
+	if g.outstanding == 0 {
 		close(g.idleCh)
 	}
 }
@@ -254,7 +256,8 @@ func (g *Group[Request, Value]) QueueLen() int {
 // call has already returned.
 func (g *Group[Request, Value]) WaitIdle(ctx context.Context) error {
 	g.mu.Lock()
-	outstanding, idle := g.outstanding, g.idleCh
+	outstanding := g.outstanding
+	idle := g.idleCh
 	g.mu.Unlock()
 	if outstanding == 0 {
 		return nil

@@ -49,7 +49,8 @@ type command struct {
 
 // removeWaiter cancels a shared command once no caller waits for it.
 func (c *command) removeWaiter() {
-	if c.abandoned++; c.abandoned == c.requests {
+	c.abandoned++
+	if c.abandoned == c.requests {
 		c.cancel()
 	}
 }
@@ -89,7 +90,8 @@ func (l *load) untilOldestStalls() time.Duration {
 
 func (l *load) start(requests int) *command {
 	c := &command{startedAt: time.Now(), requests: requests}
-	l.inFlight, l.expectedBursts = append(l.inFlight, c), max(l.expectedBursts-1, 0)
+	l.inFlight = append(l.inFlight, c)
+	l.expectedBursts = max(l.expectedBursts-1, 0)
 	if requests > 1 {
 		l.expectedBursts = l.burstMemory
 	}
@@ -97,14 +99,16 @@ func (l *load) start(requests int) *command {
 	if requests > minShareOfLoad {
 		l.serialCommands = serialCommandCount
 	}
-	if l.unanswered++; l.unanswered == 1 {
+	l.unanswered++
+	if l.unanswered == 1 {
 		l.silentSince = c.startedAt
 	}
 	return c
 }
 
 func (l *load) finish(c *command) {
-	l.unanswered, l.silentSince = l.unanswered-1, time.Now()
+	l.unanswered--
+	l.silentSince = time.Now()
 	if !c.isBlocked {
 		copy(l.latencies[1:], l.latencies[:])
 		l.latencies[0] = l.silentSince.Sub(c.startedAt)

@@ -42,7 +42,9 @@ func splitOrderedReply(requests [][]bson.Raw, err error) []Result[struct{}] {
 	if mongox.IsOutcomeUnknown(err) || !errors.As(err, &failed) || len(failed.WriteErrors) == 0 {
 		return slices.Repeat([]Result[struct{}]{{Err: mongox.WithoutRejectedWrites(err), SendAlone: mongox.IsNotSent(err)}}, len(requests))
 	}
-	results, rejected, first := make([]Result[struct{}], len(requests)), failed.WriteErrors[0].Index, 0
+	results := make([]Result[struct{}], len(requests))
+	rejected := failed.WriteErrors[0].Index
+	first := 0
 	for i, series := range requests {
 		switch {
 		case rejected < first:

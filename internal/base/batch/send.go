@@ -139,7 +139,8 @@ func (g *Group[Request, Value]) takeBatch() (ctx context.Context, calls []*call[
 	defer g.mu.Unlock()
 	defer g.startBatchIfReady()
 	g.collecting = false
-	if calls = g.dequeue(); len(calls) == 0 {
+	calls = g.dequeue()
+	if len(calls) == 0 {
 		return nil, nil, 0
 	}
 	shared := g.load.start(len(calls))
@@ -163,10 +164,12 @@ const deadlineGrace = 100 * time.Millisecond
 // they time out without being sent. Otherwise, with a long queue, every command would time out in flight, and each
 // caller would send more commands to learn the outcome. g.mu must be held.
 func (g *Group[Request, Value]) dequeue() []*call[Request, Value] {
-	calls, now := make([]*call[Request, Value], 0, min(len(g.queue), maxBatchSize)), time.Now()
+	calls := make([]*call[Request, Value], 0, min(len(g.queue), maxBatchSize))
+	now := time.Now()
 	for len(g.queue) > 0 && len(calls) < maxBatchSize {
 		c := g.queue[0]
-		g.queue[0], g.queue = nil, g.queue[1:]
+		g.queue[0] = nil
+		g.queue = g.queue[1:]
 		if deadline, ok := c.ctx.Deadline(); !ok || deadline.Sub(now) >= min(now.Sub(c.queuedAt)/4, 4*g.load.medianLatency) {
 			calls = append(calls, c)
 		} else {

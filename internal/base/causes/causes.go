@@ -72,7 +72,10 @@ func Group(text string) string {
 
 // maskUnlessErrorCode replaces each of the given ranges of text by "*", unless it is labelled as an error code.
 func maskUnlessErrorCode(text string, ranges [][2]int) string {
-	const maxCodeBytes, maxLabelBytes = 6, 16
+	const (
+		maxCodeBytes  = 6
+		maxLabelBytes = 16
+	)
 	var masked strings.Builder
 	end := 0
 	for _, at := range ranges {
@@ -88,7 +91,8 @@ func maskUnlessErrorCode(text string, ranges [][2]int) string {
 // hasPrefix is true if the word follows an underscore, as in "cus_NffrFeUfNVHibk". A long word then also counts if it has a digit or many
 // capital letters.
 func looksGenerated(word string, hasPrefix bool) bool {
-	digits, capitals := 0, 0
+	digits := 0
+	capitals := 0
 	for _, c := range word {
 		switch {
 		case '0' <= c && c <= '9':

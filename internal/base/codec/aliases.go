@@ -36,8 +36,10 @@ func (s *structEncodingInfo) buildTypeAvoidingReservedNames(fields []reflect.Str
 			continue
 		}
 		if part := structEncodingInfoOf(inner); part.typeCopyAvoidingReservedNames != nil {
-			s.keysToEscape, s.hasFieldNamedInline = append(s.keysToEscape, part.keysToEscape...), s.hasFieldNamedInline || part.hasFieldNamedInline
-			if fields[i].Type = part.typeCopyAvoidingReservedNames; inner != f.Type {
+			s.keysToEscape = append(s.keysToEscape, part.keysToEscape...)
+			s.hasFieldNamedInline = s.hasFieldNamedInline || part.hasFieldNamedInline
+			fields[i].Type = part.typeCopyAvoidingReservedNames
+			if inner != f.Type {
 				fields[i].Type = reflect.PointerTo(part.typeCopyAvoidingReservedNames)
 			}
 		}

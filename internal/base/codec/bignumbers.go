@@ -24,7 +24,10 @@ func hasManyDigitsInARow(text []byte) bool {
 	for _, c := range text {
 		if c < '0' || c > '9' {
 			digits = 0
-		} else if digits++; digits == minBigIntegerWidth {
+			continue
+		}
+		digits++
+		if digits == minBigIntegerWidth {
 			return true
 		}
 	}

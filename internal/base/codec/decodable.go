@@ -115,7 +115,8 @@ var (
 
 func marshalingSupportOf(t reflect.Type) marshalingSupport {
 	p := reflect.PointerTo(t)
-	writesText, readsText := p.Implements(textMarshalerType), p.Implements(textUnmarshalerType)
+	writesText := p.Implements(textMarshalerType)
+	readsText := p.Implements(textUnmarshalerType)
 	switch {
 	case HasJSONUnmarshaler(p):
 		return symmetricMarshaling

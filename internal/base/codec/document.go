@@ -51,7 +51,8 @@ func newEncodeError(err error) error {
 	case errors.Is(err, errTooDeep):
 		encodeErr.Reason = errTooDeep.Error()
 	case errors.As(err, new(*dataLossError)) && errors.As(err, &pathErr):
-		encodeErr.Path, encodeErr.Reason = pathErr.fieldPath, pathErr.cause.Error()
+		encodeErr.Path = pathErr.fieldPath
+		encodeErr.Reason = pathErr.cause.Error()
 	}
 	return encodeErr
 }

@@ -36,7 +36,8 @@ func convertValue(value []byte, t reflect.Type) []byte {
 	case t.Kind() == reflect.Pointer:
 		return convertValue(value, t.Elem())
 	case t.Kind() == reflect.Struct && value[0] == '{':
-		layout, members := layoutOf(t), splitMembers(value)
+		layout := layoutOf(t)
+		members := splitMembers(value)
 		for i, m := range members {
 			members[i].value = convertValue(m.value, cmp.Or(layout.otherOnly.named(m.name), layout.current.readerOf(m.name)).typ)
 		}

@@ -45,7 +45,8 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	seen := map[string]bool{}
 	for number := range numberLiterals(text) {
 		if literal := string(number); isAmbiguous(literal) && !seen[literal] {
-			seen[literal], distinct = true, append(distinct, literal)
+			seen[literal] = true
+			distinct = append(distinct, literal)
 		}
 	}
 	return distinct
@@ -114,7 +115,9 @@ func (c *numberConverter) convert(v reflect.Value) {
 
 func (c *numberConverter) convertFields(v reflect.Value) {
 	for i := range v.NumField() {
-		switch f, value := v.Type().Field(i), v.Field(i); {
+		f := v.Type().Field(i)
+		value := v.Field(i)
+		switch {
 		case isHiddenFromJSON(f):
 		case f.Anonymous && f.Type.Kind() == reflect.Struct && f.Tag.Get("json") == "":
 			c.convertFields(value) // v has no UnmarshalJSON, so encoding/json has not called that of the embedded struct either

@@ -22,9 +22,12 @@ type fieldTag struct {
 }
 
 func tagOf(f reflect.StructField, isGo127 bool) (tag fieldTag) {
-	text, syntax, isEmbedded := f.Tag.Get("json"), nameBeforeGo127, f.Anonymous
+	text := f.Tag.Get("json")
+	syntax := nameBeforeGo127
+	isEmbedded := f.Anonymous
 	if isGo127 {
-		syntax, isEmbedded = nameFromGo127, isEmbedded || strings.Contains(text+",", ",embed,")
+		syntax = nameFromGo127
+		isEmbedded = isEmbedded || strings.Contains(text+",", ",embed,")
 	}
 	if groups := syntax.FindStringSubmatch(text); groups != nil {
 		tag.name = cmp.Or(groups[1:]...)
@@ -124,7 +127,8 @@ func (fields namedFields) first(matches func(namedField) bool) namedField {
 func namedFieldsOf(st reflect.Type, isGo127 bool) (fields namedFields) {
 	var add func(path string, structs []reflect.Type)
 	add = func(path string, structs []reflect.Type) {
-		st, rank := structs[len(structs)-1], 2*len(structs)
+		st := structs[len(structs)-1]
+		rank := 2 * len(structs)
 		for i := range st.NumField() {
 			f := st.Field(i)
 			isQuoted := strings.Contains(f.Tag.Get("json"), ",string")

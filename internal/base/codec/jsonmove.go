@@ -12,7 +12,8 @@ import (
 // converts the fields that its struct has, and preserves the remaining members unchanged.
 func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
 	for i := range members {
-		m, from := members[i], l.otherOnly.named(members[i].name)
+		m := members[i]
+		from := l.otherOnly.named(members[i].name)
 		switch to := l.current.first(from.overlaps); {
 		case to.typ == nil:
 		case to.path == from.path:
@@ -62,7 +63,8 @@ func (l structLayout) flatten(members []jsonMember, i int, from namedField) []js
 			rest = append(rest, m)
 		}
 	}
-	if members[i].value = nil; len(rest) > 0 {
+	members[i].value = nil
+	if len(rest) > 0 {
 		members[i].value = joinMembers('{', rest...)
 	}
 	return members

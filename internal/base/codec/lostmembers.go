@@ -68,7 +68,8 @@ func findLostMember(stored, again any, t reflect.Type) (steps []string, isLost b
 // the type is unknown.
 func describeMember(t reflect.Type, name string) (step string, memberType reflect.Type) {
 	if t != nil {
-		switch t = derefType(t); t.Kind() {
+		t = derefType(t)
+		switch t.Kind() {
 		case reflect.Map, reflect.Slice, reflect.Array:
 			return "[]", t.Elem()
 		case reflect.Struct:

@@ -25,7 +25,8 @@ type openContainer struct {
 var errTooDeep = fmt.Errorf("is nested deeper than %d levels", maxDocumentDepth)
 
 func (w *pathWriter) reset(doc bson.ValueWriter) {
-	w.ValueWriter, w.openContainers = doc, w.openContainers[:0]
+	w.ValueWriter = doc
+	w.openContainers = w.openContainers[:0]
 }
 
 func (w *pathWriter) pushContainer(c openContainer, err error) error {

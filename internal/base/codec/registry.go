@@ -43,7 +43,8 @@ func (e *dataLossError) Unwrap() error { return e.cause }
 
 func newRegistry() *bson.Registry {
 	r := bson.NewRegistry()
-	structs, numbers := reflect.TypeFor[struct{}](), reflect.TypeFor[json.Number]()
+	structs := reflect.TypeFor[struct{}]()
+	numbers := reflect.TypeFor[json.Number]()
 	r.RegisterKindEncoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
 	r.RegisterKindDecoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
 	number := numberCodec{defaultCodec(r, numbers)}
@@ -99,7 +100,8 @@ func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v r
 		}
 		return unexportedFieldsError(v.Type())
 	case s.typeCopyAvoidingReservedNames != nil:
-		v, vw = reinterpretAs(ensureAddressable(v), s.typeCopyAvoidingReservedNames), keyUnescapingWriter{vw, s.keysToEscape}
+		v = reinterpretAs(ensureAddressable(v), s.typeCopyAvoidingReservedNames)
+		vw = keyUnescapingWriter{vw, s.keysToEscape}
 	case s.typeCopyExposingEmbeddedStructs != nil:
 		v = reinterpretAs(ensureAddressable(v), s.typeCopyExposingEmbeddedStructs)
 	}

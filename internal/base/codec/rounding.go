@@ -54,7 +54,8 @@ func FindRoundedInteger(v any, text []byte, decode func() any) (path string, fou
 		return "", false
 	}
 	decoded := decode()
-	countBefore, countAfter := countLiterals(text), countLiterals(marshalOrNil(decoded))
+	countBefore := countLiterals(text)
+	countAfter := countLiterals(marshalOrNil(decoded))
 	before := sync.OnceValue(func() bigNumbers { return bigNumbersOf(v) })
 	after := sync.OnceValue(func() bigNumbers { return bigNumbersOf(decoded) })
 	for number := range numberLiterals(text) {

@@ -38,7 +38,8 @@ func (s structEncodingInfo) driverEncodesAllFields() bool {
 }
 
 func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
-	flat, differs := make([]reflect.StructField, t.NumField()), false
+	flat := make([]reflect.StructField, t.NumField())
+	differs := false
 	for i := range flat {
 		f := t.Field(i)
 		flat[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
@@ -46,7 +47,8 @@ func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
 			s.hasEncodedFields = s.hasEncodedFields || !isOmittedByTag(f)
 			continue
 		}
-		flat[i].Name, flat[i].Tag = "Unexported_"+strconv.Itoa(i), `bson:"-"`
+		flat[i].Name = "Unexported_" + strconv.Itoa(i)
+		flat[i].Tag = `bson:"-"`
 		switch {
 		case isSyncType(t) || isSyncType(f.Type):
 			s.hasLockFields = true
@@ -54,9 +56,11 @@ func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
 		case f.Anonymous && f.Type.Kind() == reflect.Struct && structEncodingInfoOf(f.Type).hasEncodedFields && !isOmittedByTag(f):
 			flat[i].Tag = f.Tag
 			if name, _, _ := strings.Cut(bsonOrJSONTag(f), ","); name == "" {
-				flat[i].Type, flat[i].Tag = withoutFuncAndChanFields(structEncodingInfoOf(f.Type).typeForDriver(f.Type)), `bson:",inline"`
+				flat[i].Type = withoutFuncAndChanFields(structEncodingInfoOf(f.Type).typeForDriver(f.Type))
+				flat[i].Tag = `bson:",inline"`
 			}
-			s.hasEncodedFields, differs = true, true
+			s.hasEncodedFields = true
+			differs = true
 		default:
 			s.skippedFieldIndexes = append(s.skippedFieldIndexes, i)
 			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !isOmittedByTag(f) {
@@ -81,7 +85,8 @@ func withoutFuncAndChanFields(t reflect.Type) reflect.Type {
 		f := t.Field(i)
 		fields[i] = reflect.StructField{Name: f.Name, Type: f.Type, Tag: f.Tag}
 		if !f.IsExported() || isFuncOrChan(f.Type) && reflect.PointerTo(f.Type).NumMethod() == 0 {
-			fields[i].Name, fields[i].Tag = "Omitted_"+strconv.Itoa(i), `bson:"-"`
+			fields[i].Name = "Omitted_" + strconv.Itoa(i)
+			fields[i].Tag = `bson:"-"`
 		}
 	}
 	return reflect.StructOf(fields)

@@ -23,7 +23,8 @@ type cursorPayload struct {
 func Encode(after string, filter []byte) string {
 	p := cursorPayload{After: after, Filter: filter}
 	if !utf8.ValidString(after) { // another program stored this ID, and JSON would alter it
-		p.After, p.Bytes = "", []byte(after)
+		p.After = ""
+		p.Bytes = []byte(after)
 	}
 	text, _ := json.Marshal(p) // a string and bytes always encode
 	return base64.RawURLEncoding.EncodeToString(text)

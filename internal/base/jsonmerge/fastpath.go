@@ -49,7 +49,8 @@ func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 				continue
 			}
 			if !typ.CustomJSON && storedMember.value[0] == '[' && newMember.value[0] == '[' {
-				if storedMember.valueMinusUnchangedArrayEnds = trimCommonPrefixAndSuffixItems(storedMember.value, newMember.value); string(storedMember.valueMinusUnchangedArrayEnds) == "[]" {
+				storedMember.valueMinusUnchangedArrayEnds = trimCommonPrefixAndSuffixItems(storedMember.value, newMember.value)
+				if string(storedMember.valueMinusUnchangedArrayEnds) == "[]" {
 					continue // the new array has all the stored items
 				}
 			}
@@ -61,12 +62,15 @@ func (typ Type) changedMembers(stored, new *parsedObject) (members []member) {
 
 // trimCommonPrefixAndSuffixItems returns array a without the items that it shares with b at either end.
 func trimCommonPrefixAndSuffixItems(a, b []byte) []byte {
-	as, bs := splitArray(a), splitArray(b)
+	as := splitArray(a)
+	bs := splitArray(b)
 	for len(as) > 0 && len(bs) > 0 && bytes.Equal(as[0], bs[0]) {
-		as, bs = as[1:], bs[1:]
+		as = as[1:]
+		bs = bs[1:]
 	}
 	for len(as) > 0 && len(bs) > 0 && bytes.Equal(as[len(as)-1], bs[len(bs)-1]) {
-		as, bs = as[:len(as)-1], bs[:len(bs)-1]
+		as = as[:len(as)-1]
+		bs = bs[:len(bs)-1]
 	}
 	return joinArray(as)
 }

@@ -89,13 +89,16 @@ func (m *merger) isOrderPreserved(storedItems, reencodedItems []*node) bool {
 // findMovedOrRewrittenItems reports whether decoding and encoding a list moved a value to another index, as a
 // decoder that sorts does. If not, it returns the indexes of items whose values changed, as by encryption.
 func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool, rewritten []int) {
-	lost, gained := map[string]bool{}, map[string]bool{}
+	lost := map[string]bool{}
+	gained := map[string]bool{}
 	for i := range storedItems {
 		if storedItems[i].equals(reencodedItems[i]) {
 			continue
 		}
-		storedLeaves, reencodedLeaves := sortedScalarsWithPaths(storedItems[i]), sortedScalarsWithPaths(reencodedItems[i])
-		loses, gains := addDifferenceToSet(lost, storedLeaves, reencodedLeaves), addDifferenceToSet(gained, reencodedLeaves, storedLeaves)
+		storedLeaves := sortedScalarsWithPaths(storedItems[i])
+		reencodedLeaves := sortedScalarsWithPaths(reencodedItems[i])
+		loses := addDifferenceToSet(lost, storedLeaves, reencodedLeaves)
+		gains := addDifferenceToSet(gained, reencodedLeaves, storedLeaves)
 		if loses && gains && storedItems[i].isContainer() {
 			rewritten = append(rewritten, i)
 		}
@@ -112,7 +115,8 @@ func findMovedOrRewrittenItems(storedItems, reencodedItems []*node) (moved bool,
 func addDifferenceToSet(set map[string]bool, include, sortedExclude []string) (missing bool) {
 	for _, leaf := range include {
 		if _, found := slices.BinarySearch(sortedExclude, leaf); !found {
-			set[leaf], missing = true, true
+			set[leaf] = true
+			missing = true
 		}
 	}
 	return missing
@@ -186,7 +190,8 @@ func looksLikeIDMemberName(name string) bool {
 // matchUniqueStrings returns, for each string in to, its index in from. The index is noMatchIndex unless the
 // string is non-empty and occurs exactly once in each slice.
 func matchUniqueStrings(from, to []string) []int {
-	before, after := indexesByValue(from), indexesByValue(to)
+	before := indexesByValue(from)
+	after := indexesByValue(to)
 	matches := slices.Repeat([]int{noMatchIndex}, len(to))
 	for j, s := range to {
 		if s != "" && len(before[s]) == 1 && len(after[s]) == 1 {

@@ -33,7 +33,8 @@ type merger struct {
 
 // copyUnknownDataIntoNewJSON copies the stored data that the Go type cannot represent into the new JSON.
 func (typ Type) copyUnknownDataIntoNewJSON(storedText, new []byte, fastPathResult jsonRoundTripResult) []byte {
-	storedRoot, newRoot := newTree(storedText), newTree(new)
+	storedRoot := newTree(storedText)
+	newRoot := newTree(new)
 	stored, ok := typ.tryReencodeChangedMembers(storedRoot, newRoot, fastPathResult)
 	if !ok {
 		return new
@@ -111,9 +112,11 @@ func (m *merger) recordValuePartsToKeep(storedValue, reencodedValue, newValue *n
 // recordObjectPartsToKeep is recordValuePartsToKeep for JSON objects. If the new JSON omits the object,
 // newObject is a JSON null or an empty node that can receive the copied members.
 func (m *merger) recordObjectPartsToKeep(storedObject, reencodedObject, newObject *node) {
-	names, count := make([][]byte, len(storedObject.elements())), map[string]int{}
+	names := make([][]byte, len(storedObject.elements()))
+	count := map[string]int{}
 	for i, child := range storedObject.elements() {
-		if names[i] = findNameWrittenByStruct(child, reencodedObject, newObject); names[i] != nil {
+		names[i] = findNameWrittenByStruct(child, reencodedObject, newObject)
+		if names[i] != nil {
 			count[string(names[i])]++
 		}
 	}

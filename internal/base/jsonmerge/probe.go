@@ -68,7 +68,8 @@ func (m *merger) selectValuesDecoderDoesNotRound(storedRoot *node, candidates []
 		for _, scalar := range appendScalars(nil, c.storedNode) {
 			if others := scalarVariantsToDetectRounding(scalar.value); testVariantIndex < len(others) && (scalar == c.storedNode || !isZeroJSON(scalar)) {
 				p := &patch{target: scalar, newValue: others[testVariantIndex]}
-				patches, owners[p] = append(patches, p), c
+				patches = append(patches, p)
+				owners[p] = c
 			}
 		}
 	}

@@ -103,7 +103,8 @@ func equalIgnoringRandomizedValues(first, second, other *node) bool {
 		return false
 	}
 	for i, child := range first.elements() {
-		again, compared := second.elements()[i], other.elements()[i]
+		again := second.elements()[i]
+		compared := other.elements()[i]
 		if !bytes.Equal(child.quotedName, again.quotedName) {
 			return true // the map keys are random too (for example encrypted), so the members cannot be paired
 		}

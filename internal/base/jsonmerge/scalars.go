@@ -48,7 +48,8 @@ func looksLikeLossyCopy(stored, written *node) bool {
 		_, alsoTime := parseTime(written)
 		return alsoTime
 	}
-	storedWords, writtenWords := splitWords(stored), splitWords(written)
+	storedWords := splitWords(stored)
+	writtenWords := splitWords(written)
 	return hasAnyStringMoreOftenThan(storedWords, writtenWords) && !hasAnyStringMoreOftenThan(writtenWords, storedWords)
 }
 

@@ -73,7 +73,8 @@ func (typ Type) doesPatchChangeDecodedValue(p *patch, same equivalenceFunc, retr
 func (typ Type) reencodeJSONPrunedToNode(n *node, retries *decodeByteBudget) (r jsonRoundTripResult, unprunedAncestorCount int, ok bool) {
 	r, ok = typ.roundTrip(buildJSONPrunedToNode(n, n.quotedName, n.value, 0))
 	for p := n.parent; !ok && p != nil && !retries.isExhausted(); p = p.parent {
-		if unprunedAncestorCount++; p.startsWith('{') {
+		unprunedAncestorCount++
+		if p.startsWith('{') {
 			text := buildJSONPrunedToNode(n, n.quotedName, n.value, unprunedAncestorCount)
 			retries.deductDecodingCost(text)
 			r, ok = typ.roundTrip(text)
@@ -90,22 +91,26 @@ const maxExcerptSiblingBytes = 64
 // has the given key and value. Enclosing arrays lose their other items. An enclosing object keeps only a few short
 // members, unless the object is at most unprunedAncestorCount levels above n.
 func buildJSONPrunedToNode(n *node, key, value []byte, unprunedAncestorCount int) []byte {
-	for p := n.parent; p != nil; n, p, key, unprunedAncestorCount = p, p.parent, p.quotedName, unprunedAncestorCount-1 {
+	for p := n.parent; p != nil; p = p.parent {
 		if value == nil && !p.isContainer() {
 			value = p.value
-			continue
-		}
-		opening, closing := p.brackets()
-		text, siblings := []byte{opening}, p.elements()
-		if unprunedAncestorCount <= 0 || !p.startsWith('{') {
-			siblings = siblings[:min(maxItemsForLinearScan, len(siblings))]
-		}
-		for _, sibling := range siblings {
-			if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (unprunedAncestorCount > 0 || len(sibling.value) <= maxExcerptSiblingBytes) {
-				text = appendElement(text, sibling.quotedName, sibling.value)
+		} else {
+			opening, closing := p.brackets()
+			text := []byte{opening}
+			siblings := p.elements()
+			if unprunedAncestorCount <= 0 || !p.startsWith('{') {
+				siblings = siblings[:min(maxItemsForLinearScan, len(siblings))]
 			}
+			for _, sibling := range siblings {
+				if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (unprunedAncestorCount > 0 || len(sibling.value) <= maxExcerptSiblingBytes) {
+					text = appendElement(text, sibling.quotedName, sibling.value)
+				}
+			}
+			value = append(appendElement(text, key, value), closing)
 		}
-		value = append(appendElement(text, key, value), closing)
+		n = p
+		key = p.quotedName
+		unprunedAncestorCount--
 	}
 	return value
 }

@@ -9,7 +9,8 @@ import (
 // selectSafePatches returns the patches that can be applied to the new JSON without changing the value that
 // it decodes to.
 func (m *merger) selectSafePatches(newRoot *node, byKind *[numJSONDifferenceKinds][]*patch) []*patch {
-	typ, content := m.storedRoundTrip.typ, slices.Concat(byKind[storedMemberNotWrittenByStruct], byKind[storedValueChangedByReencoding])
+	typ := m.storedRoundTrip.typ
+	content := slices.Concat(byKind[storedMemberNotWrittenByStruct], byKind[storedValueChangedByReencoding])
 	all := slices.Concat(content, byKind[sameMeaningDifferentJSONText], byKind[storedContainerUnchanged])
 	if len(all) == 0 || m.patchesPreserveDecodedValue(newRoot, all) {
 		return all

@@ -53,7 +53,8 @@ func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D)
 		err := client.Database("admin").RunCommand(try, bson.Raw(encoded)).Err()
 		cancel()
 		isDone := IsAnswered(err) || errors.Is(err, mongo.ErrClientDisconnected) || !backoff.Wait(ctx, err, abortResendInterval)
-		if release(); isDone {
+		release()
+		if isDone {
 			return isResent, err
 		}
 		if release, err = takeSlot(ctx, PoolOf(client).abortResends); err != nil {

@@ -8,12 +8,14 @@ const maxBatchBytes = 4 << 20
 // SplitBatches splits items into consecutive, non-empty batches of at most 4 MiB, so that no command exceeds
 // the server's size limit. size returns an item's size in bytes. An item above 4 MiB gets its own batch.
 func SplitBatches[T any](items []T, size func(T) int) (batches [][]T) {
-	start, sum := 0, 0
+	start := 0
+	sum := 0
 	for i, item := range items {
 		n := size(item)
 		if i > start && sum+n > maxBatchBytes {
 			batches = append(batches, items[start:i:i])
-			start, sum = i, 0
+			start = i
+			sum = 0
 		}
 		sum += n
 	}

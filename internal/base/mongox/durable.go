@@ -146,7 +146,8 @@ func (c *DurableCollection) writeInSession(ctx context.Context, send func(_ cont
 			session.EndSession(ctx)
 		}
 	}()
-	last, sentAt := c.topology.last.Load(), time.Now()
+	last := c.topology.last.Load()
+	sentAt := time.Now()
 	err = c.KnownRouting().WriteError(send(mongo.NewSessionContext(ctx, session), c.Collection, func() { isRetired = true }))
 	switch hasOperationTime := session.OperationTime() != nil; {
 	case hasOperationTime && last.isReplicated():

@@ -144,7 +144,10 @@ func IsCommandError(err error) bool {
 // IsWriteConcernUnsatisfiable reports whether the server applied a write but can never satisfy its write
 // concern, because the replica set has too few members or does not know the concern's name.
 func IsWriteConcernUnsatisfiable(err error) bool {
-	const unknownConcern, unsatisfiable = 79, 100
+	const (
+		unknownConcern = 79
+		unsatisfiable  = 100
+	)
 	return HasCode(err, unknownConcern, unsatisfiable)
 }
 

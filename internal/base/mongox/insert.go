@@ -132,7 +132,11 @@ func (c *DurableCollection) RefusesInterrupts() bool { return c.topology.refuses
 // killSession kills the session with the given ID, and records for CanInterrupt whether the server allows that. It ignores
 // other errors.
 func (c *DurableCollection) killSession(ctx context.Context, id []byte) {
-	const commandNotFound, commandNotSupported, notInStableAPI = 59, 115, 323
+	const (
+		commandNotFound     = 59
+		commandNotSupported = 115
+		notInStableAPI      = 323
+	)
 	ctx, cancel := context.WithTimeout(ctx, lockCommandTimeout)
 	defer cancel()
 	// Encode the command here, because custom encoders in the client's registry could alter its values.

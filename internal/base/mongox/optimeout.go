@@ -128,7 +128,8 @@ func WithOpTimeout(ctx context.Context, d time.Duration) (context.Context, conte
 	if r == nil {
 		return wait.WithDefaultTimeout(ctx, d)
 	}
-	try, began := r.timeouts.Load()+1, time.Now()
+	try := r.timeouts.Load() + 1
+	began := time.Now()
 	d *= time.Duration(try & -try)
 	ctx, cancel := context.WithTimeout(ctx, d)
 	return ctx, func() {

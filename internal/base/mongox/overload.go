@@ -25,7 +25,8 @@ func IsOverloaded(err error) bool {
 		return false
 	}
 	// If the server rejects a connection's handshake, the error is a driver.Error, which HasCode does not recognize.
-	for cause, reply := err, (driver.Error{}); errors.As(cause, &reply); cause = reply.Wrapped {
+	var reply driver.Error
+	for cause := err; errors.As(cause, &reply); cause = reply.Wrapped {
 		if reply.Code == codeRequestRateExceeded || reply.Code == codeSystemOverloaded {
 			return true
 		}

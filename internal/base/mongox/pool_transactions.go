@@ -14,7 +14,8 @@ const (
 
 // RecordCommit records how long the commit of a transaction took, including its wait for a connection.
 func (p *Pool) RecordCommit(took time.Duration) {
-	mean, now := p.commitLatency.Load(), time.Now()
+	mean := p.commitLatency.Load()
+	now := time.Now()
 	p.committedAt.Store(&now)
 	p.commitLatency.CompareAndSwap(mean, mean+(int64(min(took, maxCommitLatency))-mean)/8) // may drop a concurrent sample
 }

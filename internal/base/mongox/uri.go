@@ -66,7 +66,8 @@ func describeFile(uri, path string) string {
 	_, query, _ := strings.Cut(uri[strings.Index(uri, "@")+1:], "?")
 	for option := range strings.SplitSeq(query, "&") {
 		key, value, _ := strings.Cut(option, "=")
-		if value, _ = url.QueryUnescape(value); value == path {
+		value, _ = url.QueryUnescape(value)
+		if value == path {
 			name = key
 		}
 	}

@@ -50,7 +50,8 @@ func ReadAllWithTimeouts(ctx context.Context, cur *mongo.Cursor, withTimeout fun
 func FirstBatch(ctx context.Context, cur *mongo.Cursor) (docs []bson.Raw, truncated bool, err error) {
 	defer closeCursor(ctx, cur)
 	for cur.Next(ctx) {
-		if docs = append(docs, slices.Clone(cur.Current)); cur.RemainingBatchLength() == 0 {
+		docs = append(docs, slices.Clone(cur.Current))
+		if cur.RemainingBatchLength() == 0 {
 			return docs, cur.ID() != 0, nil
 		}
 	}

@@ -36,10 +36,12 @@ func (p *pollTimeouts) next() time.Duration {
 		return degradedPollTimeout
 	default:
 		// A long poll delays the work on healthy shards, so its timeout grows only while they have no work.
-		if p.longTimeout = min(max(2*p.longTimeout, minLongPollTimeout), maxLongPollTimeout); p.foundWork {
+		p.longTimeout = min(max(2*p.longTimeout, minLongPollTimeout), maxLongPollTimeout)
+		if p.foundWork {
 			p.longTimeout = minLongPollTimeout
 		}
-		p.nextLongPollAt, p.foundWork = now.Add(longPollSpacing*p.longTimeout), false
+		p.nextLongPollAt = now.Add(longPollSpacing * p.longTimeout)
+		p.foundWork = false
 		return p.longTimeout
 	}
 }
@@ -48,9 +50,11 @@ func (p *pollTimeouts) record(partial, foundWork bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !partial {
-		p.longTimeout, p.nextLongPollAt = 0, time.Time{}
+		p.longTimeout = 0
+		p.nextLongPollAt = time.Time{}
 	}
-	p.degraded, p.foundWork = partial, partial && (p.foundWork || foundWork)
+	p.degraded = partial
+	p.foundWork = partial && (p.foundWork || foundWork)
 }
 
 func (p *pollTimeouts) isDegraded() bool {

@@ -16,12 +16,15 @@ const (
 // are too coarse for such short waits.
 func ForBurst(queueLen func() int, limit int) {
 	start := time.Now()
-	seen, grewAt := queueLen(), start
+	seen := queueLen()
+	grewAt := start
 	for yields := 0; seen < limit && yields < maxYields; yields++ {
 		runtime.Gosched()
-		n, now := queueLen(), time.Now()
+		n := queueLen()
+		now := time.Now()
 		if n > seen {
-			seen, grewAt = n, now
+			seen = n
+			grewAt = now
 		}
 		if now.Sub(grewAt) >= maxGapInBurst || now.Sub(start) >= maxBurstWait {
 			return

@@ -86,8 +86,11 @@ func (c *ticketChooser) chooseWithinPriority(ctx context.Context, level waiterFi
 		head.hasNoLaterKeys = len(next.waiters) == 0
 	}
 	if hasRound {
-		rest, known := level, waiterPage{}
-		if rest.afterKey, rest.maxTicketID = &current.Key, current.Newest; head.hasAllKeys() {
+		rest := level
+		known := waiterPage{}
+		rest.afterKey = &current.Key
+		rest.maxTicketID = current.Newest
+		if head.hasAllKeys() {
 			known = head.filteredBy(rest)
 		}
 		if _, err := c.chooseOnePerKey(ctx, rest, known, current.Newest); err != nil {
@@ -117,7 +120,8 @@ func (c *ticketChooser) chooseOnePerKey(
 		}
 		areAllFull := len(queues) > 0 && !slices.ContainsFunc(queues, func(q *keyQueue) bool { return c.usage.freeSlotsForKey(q.key) > 0 })
 		more, err := c.chooseOnePerQueue(ctx, queues, newest, f.maxTicketID != "")
-		if served = append(served, more...); err != nil || p.hasAllKeys() || c.remainingAdmissions() == 0 {
+		served = append(served, more...)
+		if err != nil || p.hasAllKeys() || c.remainingAdmissions() == 0 {
 			return served, err
 		}
 		if len(queues) > 0 {
@@ -155,7 +159,9 @@ func (c *ticketChooser) chooseOnePerQueue(
 		h.IsKeyRated = c.limit.quotaOfKey(h.Key).Rate > 0
 		h.IsRated = h.IsKeyRated || c.limit.totalQuota().Rate > 0
 		c.usage.addHolder(h)
-		c.newHolders, c.ticketHasSlot[h.Ticket], served = append(c.newHolders, h), true, append(served, q)
+		c.newHolders = append(c.newHolders, h)
+		c.ticketHasSlot[h.Ticket] = true
+		served = append(served, q)
 		c.limit.Rounds = setInMap(c.limit.Rounds, strconv.Itoa(q.priority), roundRobinPosition{Key: q.key, Newest: newest})
 	}
 	return served, nil
@@ -201,7 +207,8 @@ func groupIntoKeyQueues(p waiterPage) (queues []*keyQueue) {
 			// The page may end before the last entry of this key, and an unread entry may list older tickets than some that were read.
 			// Entries sort by their oldest ticket, so after n entries only the n oldest tickets are certain to precede all unread ones.
 			// Keep only those, or a newer ticket could be admitted before an older one.
-			q.tickets, q.isFullyRead = q.tickets[:q.indexEntriesRead], false
+			q.tickets = q.tickets[:q.indexEntriesRead]
+			q.isFullyRead = false
 		}
 	}
 	return queues
@@ -255,13 +262,15 @@ func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter
 	var all, firsts []waiter // firsts has each run's first matching waiter; a full page is complete only up to the last of these
 	for _, doc := range docs {
 		found, ok := f.parseMatchingWaiters(doc, isOtherIndex)
-		switch id := rawbson.String(doc.Lookup("_id")); {
+		id := rawbson.String(doc.Lookup("_id"))
+		switch {
 		case !ok:
 			c.runsWithMalformedEntry = append(c.runsWithMalformedEntry, id)
 		case runformat.IsFinished(rawbson.String(doc.Lookup("status"))):
 			c.finishedRunsInIndex = append(c.finishedRunsInIndex, id)
 		default:
-			all, firsts = append(all, found...), append(firsts, slices.MinFunc(found, compareWaiters))
+			all = append(all, found...)
+			firsts = append(firsts, slices.MinFunc(found, compareWaiters))
 		}
 	}
 	if len(c.runsWithMalformedEntry)+len(c.finishedRunsInIndex) > 0 {

@@ -30,7 +30,8 @@ func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err 
 	case errors.As(err, &damage):
 		loop.limits.cfg.OnDamaged(damage)
 		loop.limits.log.Warn("flow: a limit skips a damaged run until it is repaired", "run", run, "limit", loop.limitName, "error", err)
-		needsPass, err = true, loop.limits.removeWaitingTickets(ctx, run)
+		needsPass = true
+		err = loop.limits.removeWaitingTickets(ctx, run)
 	}
 	if err != nil {
 		return false, fmt.Errorf("flow: update the tickets of run %q: %s", run, err.Error())

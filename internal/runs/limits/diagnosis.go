@@ -56,14 +56,16 @@ type Diagnosis struct {
 // If the queue has never had a limit, it needs no privilege on the limits' collections.
 func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Diagnosis, err error) {
 	var stored map[string]string
-	if d.HasLimits, err = s.Exists(ctx); d.HasLimits {
+	d.HasLimits, err = s.Exists(ctx)
+	if d.HasLimits {
 		stored, err = s.readLimitStatuses(ctx)
 	}
 	if err != nil {
 		return d, err
 	}
 	names := slices.Sorted(maps.Keys(stored))
-	if d.IsPartial = maxLimits > 0 && len(names) > maxLimits; d.IsPartial {
+	d.IsPartial = maxLimits > 0 && len(names) > maxLimits
+	if d.IsPartial {
 		names = names[:maxLimits]
 	}
 	for _, name := range names {
@@ -77,7 +79,8 @@ func (s *Set) Diagnose(ctx context.Context, now time.Time, maxLimits int) (d Dia
 		} else if err != nil {
 			return d, err
 		}
-		if d.Findings = append(d.Findings, r.diagnose(idle, now)...); r.IsCapped {
+		d.Findings = append(d.Findings, r.diagnose(idle, now)...)
+		if r.IsCapped {
 			d.Capped = append(d.Capped, name)
 		}
 	}
@@ -144,7 +147,8 @@ func (r *Report) idleHoldersBlockingKey(k KeyUse, idle []IdleHolder) (blocking [
 // diagnoseIdleHolders returns findings for the idle holders that no other finding has reported. Idle holders are a problem only if they
 // take all slots of a quota for which tickets wait, as two paused runs do under a Concurrency of 2.
 func (r *Report) diagnoseIdleHolders(idle []IdleHolder, isReported map[IdleHolder]bool) (all []Finding) {
-	counts, isFilled := map[string]int{}, map[string]bool{}
+	counts := map[string]int{}
+	isFilled := map[string]bool{}
 	for _, h := range idle {
 		counts[h.Key]++
 	}

@@ -143,10 +143,12 @@ func (l *limitState) checkForDamage() error {
 
 // deriveHeader sets the status and the other derived fields, including the release4Fence of a split limit. Call it before a commit.
 func (l *limitState) deriveHeader() {
-	if delete(l.Rounds, release4Fence); l.IsSplit {
+	delete(l.Rounds, release4Fence)
+	if l.IsSplit {
 		l.Rounds = setInMap(l.Rounds, release4Fence, roundRobinPosition{})
 	}
-	l.DefinitionID, l.Status = "limit", statusIdle
+	l.DefinitionID = "limit"
+	l.Status = statusIdle
 	switch {
 	case l.Declared == nil:
 		l.Status = statusUndeclared

@@ -56,14 +56,17 @@ func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 // NudgeForChanges compares the tickets of a run before and after a change, and nudges each limit whose tickets differ. It also remembers
 // each removed ticket that had a slot, for takeReleased.
 func (n *nudger) NudgeForChanges(run string, version int64, before, after []runformat.IssuedTicket) {
-	isChanged, isKept := map[runformat.IssuedTicket]bool{}, map[string]bool{}
+	isChanged := map[runformat.IssuedTicket]bool{}
+	isKept := map[string]bool{}
 	for _, t := range after {
-		isChanged[t], isKept[t.ID] = true, true
+		isChanged[t] = true
+		isKept[t.ID] = true
 	}
 	n.mu.Lock()
 	for _, t := range before {
 		isChanged[t] = !isChanged[t]
-		if s := n.stateOfLimitLocked(t.Limit); !t.IsWaiting() && !isKept[t.ID] {
+		s := n.stateOfLimitLocked(t.Limit)
+		if !t.IsWaiting() && !isKept[t.ID] {
 			s.released = append(s.released, holder{Ticket: t.ID, Run: run, Key: t.Key, Version: version})
 		}
 	}
@@ -82,7 +85,8 @@ func (n *nudger) takeReleased(limit string) (released []holder) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.stateOfLimitLocked(limit)
-	released, s.released = s.released, nil
+	released = s.released
+	s.released = nil
 	return released
 }
 
@@ -95,7 +99,8 @@ func (n *nudger) scheduleNudge(limit string) *delayedTask {
 		wait.TrySend(s.interceptedNudges, struct{}{})
 		return nil
 	}
-	if previous := s.latestSend; !s.isSendPending {
+	previous := s.latestSend
+	if !s.isSendPending {
 		s.isSendPending = true
 		s.latestSend = n.startTaskLocked(func(delayCtx context.Context) { n.sendAfterPrevious(delayCtx, previous, limit, s) })
 	}
@@ -125,7 +130,8 @@ func (n *nudger) sendAfterPrevious(delayCtx context.Context, previous *delayedTa
 		wait.For(delayCtx, time.Until(s.lastSentAt.Add(minNudgeInterval)))
 	}
 	n.mu.Lock()
-	s.isSendPending, s.lastSentAt = false, time.Now()
+	s.isSendPending = false
+	s.lastSentAt = time.Now()
 	n.mu.Unlock()
 	n.sendNudge(limit)
 	n.mu.Lock()

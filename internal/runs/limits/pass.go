@@ -63,7 +63,8 @@ func (p *admissionPass) run(ctx context.Context) error {
 		return err
 	}
 	c := &ticketChooser{runStore: p.limits.runStore, limit: p.limit, usage: newLimitUsage(p.limit, p.now), now: p.now}
-	c.needsOtherTicketsIndex, c.admissionsInFlight = len(others) > 0, len(p.ticketsInFlightAtStart)
+	c.needsOtherTicketsIndex = len(others) > 0
+	c.admissionsInFlight = len(p.ticketsInFlightAtStart)
 	if err := p.chooseNewHolders(ctx, c); err != nil {
 		return err
 	}
@@ -103,7 +104,8 @@ func (p *admissionPass) expireStarts() {
 	l := p.limit
 	l.Starts = current(l.Starts, l.totalQuota(), l.LongestPer.Total)
 	for key, s := range l.KeyStarts {
-		if l.KeyStarts[key] = current(s, l.quotaOfKey(key), l.LongestPer.PerKey); len(l.KeyStarts[key]) == 0 {
+		l.KeyStarts[key] = current(s, l.quotaOfKey(key), l.LongestPer.PerKey)
+		if len(l.KeyStarts[key]) == 0 {
 			delete(l.KeyStarts, key)
 		}
 	}
@@ -113,16 +115,20 @@ func (p *admissionPass) expireStarts() {
 // must be recorded. A run only removes its ticket, and never updates the limit itself. If it had to make that second write, a crash between
 // the two would leak the slot.
 func (p *admissionPass) reconcileHoldersWithRuns(runs map[string]runState) (begun []holder) {
-	l, limitsConcurrency := p.limit, p.limit.mayLimitConcurrency()
+	l := p.limit
+	limitsConcurrency := p.limit.mayLimitConcurrency()
 	var kept []holder
 	for _, h := range l.Holders {
 		r := runs[h.Run]
-		state, isGone := r.ticketStates[h.Ticket], r.hasReleased(h)
+		state := r.ticketStates[h.Ticket]
+		isGone := r.hasReleased(h)
 		isWaiting := state == runformat.TicketWaiting
 		h.IsKeyRated = h.IsRated && (h.IsKeyRated || l.quotaOfKey(h.Key).Rate > 0)
 		if h.IsRated && (isGone || state == runformat.TicketBegun) {
 			begun = append(begun, h)
-			h.IsRated, h.IsKeyRated, p.hasLimitChanged = false, false, true
+			h.IsRated = false
+			h.IsKeyRated = false
+			p.hasLimitChanged = true
 		}
 		switch {
 		case isGone, !limitsConcurrency && !isWaiting && !h.IsRated:
@@ -167,7 +173,8 @@ func (p *admissionPass) recordStarts(ctx context.Context, begun []holder) error 
 		l.KeyStarts = setInMap(l.KeyStarts, key, s)
 	}
 	for _, h := range begun {
-		if per := cmp.Or(l.quotaOfKey(h.Key).Per, l.LongestPer.PerKey); h.IsKeyRated {
+		per := cmp.Or(l.quotaOfKey(h.Key).Per, l.LongestPer.PerKey)
+		if h.IsKeyRated {
 			l.KeyStarts = setInMap(l.KeyStarts, h.Key, l.KeyStarts[h.Key].add(CostOf(h.Ticket), p.now, per))
 		}
 	}
@@ -201,7 +208,8 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 	p.runsToReindex = slices.Concat(c.finishedRunsInIndex, c.runsWithMalformedEntry)
 	p.limit.Holders = append(p.limit.Holders, c.newHolders...)
 	p.hasLimitChanged = p.hasLimitChanged || len(c.newHolders) > 0
-	p.needsImmediateRepeat, p.reachedMaxAdmissions = err != nil, len(c.newHolders)+c.admissionsInFlight >= maxAdmissionsPerPass
+	p.needsImmediateRepeat = err != nil
+	p.reachedMaxAdmissions = len(c.newHolders)+c.admissionsInFlight >= maxAdmissionsPerPass
 	return nil
 }
 
@@ -218,7 +226,9 @@ func (p *admissionPass) commitLimit(ctx context.Context, u *limitUsage) error {
 	} else if !p.hasLimitChanged && p.now.Sub(l.PassedAt).Abs() < heartbeatInterval {
 		return nil
 	}
-	l.WakeAt, l.PassedAt, l.Stamp = wakeAt, p.now, max(l.Stamp+1, p.now.UnixMicro())
+	l.WakeAt = wakeAt
+	l.PassedAt = p.now
+	l.Stamp = max(l.Stamp+1, p.now.UnixMicro())
 	l.deriveHeader()
 	_, err = p.limits.limitStore.Commit(ctx, l, ch)
 	p.isLimitCommitted = err == nil
@@ -228,7 +238,8 @@ func (p *admissionPass) commitLimit(ctx context.Context, u *limitUsage) error {
 // nextWakeTime returns when the limit's timer must start the next pass, or zero if no timer is needed. Two events free a slot without a
 // nudge: a start stops counting against a rate, or the lease of a finished run ends.
 func (p *admissionPass) nextWakeTime(ctx context.Context, u *limitUsage) (time.Time, error) {
-	at, stored := u.nextRateRefillTime(), p.limit.WakeAt
+	at := u.nextRateRefillTime()
+	stored := p.limit.WakeAt
 	if !at.IsZero() && !at.Equal(stored) {
 		if hasWaiters, err := p.limits.hasWaiters(ctx, p.limit.ID); err != nil {
 			return at, err
@@ -254,7 +265,8 @@ func (p *admissionPass) revokeIdleSlotsAndReindex(ctx context.Context) error {
 			_, errs[i] = p.handleRunUpdateError(ctx, idle[i], p.runUpdater.Revoke(ctx, idle[i]))
 		} else {
 			run := p.runsToReindex[i-len(idle)]
-			if errs[i] = p.runUpdater.Admit(ctx, run, nil, func() bool { return true }); !errors.Is(errs[i], mongostore.ErrTooLarge) {
+			errs[i] = p.runUpdater.Admit(ctx, run, nil, func() bool { return true })
+			if !errors.Is(errs[i], mongostore.ErrTooLarge) {
 				_, errs[i] = p.handleRunUpdateError(ctx, run, errs[i])
 			}
 		}

@@ -73,7 +73,8 @@ func (loop *passLoop) run(ctx context.Context) error {
 			return nil
 		default:
 		}
-		if l = nil; p.isLimitCommitted { // without a commit, another process may have changed the limit unnoticed, so reload it
+		l = nil
+		if p.isLimitCommitted { // without a commit, another process may have changed the limit unnoticed, so reload it
 			l = p.limit
 		}
 	}
@@ -85,7 +86,8 @@ func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionP
 		<-loop.localNudges
 	}
 	loop.mu.Lock()
-	p, err = &admissionPass{passLoop: loop, limit: l, ticketsInFlightAtStart: maps.Clone(loop.ticketsInFlight)}, loop.firstAdmissionErr
+	p = &admissionPass{passLoop: loop, limit: l, ticketsInFlightAtStart: maps.Clone(loop.ticketsInFlight)}
+	err = loop.firstAdmissionErr
 	loop.mu.Unlock()
 	if err == nil && l == nil {
 		p.limit, err = loop.limits.loadLimit(ctx, loop.limitName)

@@ -104,7 +104,8 @@ func (s *Set) writeRecords(ctx context.Context, writes []mongo.WriteModel) error
 	for writes := range slices.Chunk(writes, maxKeysPerRead) {
 		ctx, cancel := s.runStore.WithOpTimeout(ctx)
 		_, err := admin.FlowSupportOf(s.limitStore).Executions().BulkWrite(ctx, writes)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return fmt.Errorf("flow: write the records of a limit: %w", err)
 		}
 	}
@@ -145,7 +146,8 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 	docs, err := rs.aggregate(ctx, filter,
 		op("$sort", document.OnlyID), op("$skip", skip), op("$limit", n), op("$project", projectionOf("run", "run_version")))
 	for _, doc := range docs {
-		key, ticket := rawbson.LookupNested(doc, "_id", "key"), rawbson.LookupNested(doc, "_id", "ticket")
+		key := rawbson.LookupNested(doc, "_id", "key")
+		ticket := rawbson.LookupNested(doc, "_id", "ticket")
 		h := holder{Ticket: rawbson.String(ticket), Run: rawbson.String(doc.Lookup("run")), Key: rawbson.String(key)}
 		h.Version, _ = rawbson.WholeNumber(doc.Lookup("run_version"))
 		records = append(records, h)
@@ -193,7 +195,8 @@ func (rs recordStore) readStarts(ctx context.Context, keys []string) (map[string
 // loadStarts returns the compacted starts in a key's record. Starts that are unreadable or dated in the future count from now instead. A
 // pass stores that correction, or each pass would count them from its own current time, and they would not expire.
 func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Raw) (startCountsByTime, error) {
-	l, op := rs.limit, rawbson.Op
+	l := rs.limit
+	op := rawbson.Op
 	stamp, _ := rawbson.WholeNumber(rawbson.LookupNested(record, "starts", "stamp"))
 	l.Stamp = max(l.Stamp, stamp) // a rebuilt limit can have a lower stamp, and startsUpserts would then never replace this record
 	var stored startCountsByTime
@@ -214,7 +217,8 @@ func (rs recordStore) loadStarts(ctx context.Context, key string, record bson.Ra
 // countHolders counts the holder records that match filter, grouped by the aggregation expression groupBy. It leaves out the holders that
 // are also in the limit's document, which would otherwise count twice. A holder is in both places if moveToRecords was interrupted.
 func (rs recordStore) countHolders(ctx context.Context, filter bson.D, groupBy string) (counts map[string]int, _ error) {
-	op, inDocument := rawbson.Op, bson.A{}
+	op := rawbson.Op
+	inDocument := bson.A{}
 	for _, h := range rs.limit.Holders {
 		inDocument = append(inDocument, h.Ticket)
 	}

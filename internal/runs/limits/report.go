@@ -101,13 +101,17 @@ func (s *Set) report(ctx context.Context, name string, listsKeys bool, wantedKey
 	r := &Report{Name: name}
 	l, err := s.loadLimit(ctx, name)
 	if errors.Is(err, mongostore.ErrDamaged) {
-		r.Err, l = err, new(limitState)
+		r.Err = err
+		l = new(limitState)
 	} else if err != nil {
 		return nil, err
 	}
-	r.Declared, r.Overrides, r.PassedAt = l.Declared, l.Overrides, l.PassedAt
+	r.Declared = l.Declared
+	r.Overrides = l.Overrides
+	r.PassedAt = l.PassedAt
 	l.Declared = cmp.Or(l.Declared, &Quotas{})
-	u, byKey := newLimitUsage(l, s.now()), map[string]Use{}
+	u := newLimitUsage(l, s.now())
+	byKey := map[string]Use{}
 	u.records = recordStore{set: s, limit: l}
 	if err := u.addRecordsToTotal(ctx); err != nil {
 		return nil, err
@@ -146,7 +150,8 @@ func (r *Report) listKeys(ctx context.Context, u *limitUsage, byKey map[string]U
 	}
 	for key, used := range u.byKey {
 		k := byKey[key]
-		k.Holders, k.Starts = used.slotsHeld, used.recentStarts
+		k.Holders = used.slotsHeld
+		k.Starts = used.recentStarts
 		byKey[key] = k
 	}
 	for key, k := range byKey {
@@ -170,7 +175,8 @@ func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[stri
 		for _, doc := range docs[:min(len(docs), MaxCountedRuns)] {
 			waiters, _ := all.parseMatchingWaiters(doc, isOtherIndex) // skip malformed entries; passes report them
 			for _, w := range waiters {
-				r.Use, byKey[w.key] = r.withWaiterCounted(w), byKey[w.key].withWaiterCounted(w)
+				r.Use = r.withWaiterCounted(w)
+				byKey[w.key] = byKey[w.key].withWaiterCounted(w)
 			}
 		}
 	}
@@ -178,7 +184,8 @@ func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[stri
 }
 
 func (u Use) withWaiterCounted(w waiter) Use {
-	u.Waiting, u.WaitingSince = u.Waiting+max(w.ticketCount, len(w.ticketIDs)), wait.EarlierDeadline(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
+	u.Waiting += max(w.ticketCount, len(w.ticketIDs))
+	u.WaitingSince = wait.EarlierDeadline(u.WaitingSince, IssuedAt(w.ticketIDs[0]))
 	return u
 }
 

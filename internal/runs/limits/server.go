@@ -75,7 +75,9 @@ func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseF
 
 // Run performs passes until ctx is done. It logs database errors and tries again.
 func (s *Server) Run(ctx context.Context) {
-	s.nudgeTimeout, s.stopping, s.limitsListedAt = maxWaitForNextNudge, ctx.Done(), time.Time{}
+	s.nudgeTimeout = maxWaitForNextNudge
+	s.stopping = ctx.Done()
+	s.limitsListedAt = time.Time{}
 	var background sync.WaitGroup
 	defer background.Wait()
 	background.Go(func() {
@@ -107,7 +109,8 @@ func (s *Server) warnOfMissingIndexes(ctx context.Context) {
 // Drain performs the due passes and then calls drainRuns, which executes runs and returns how much work it did. It repeats both until
 // drainRuns returns 0, and returns the sum of the counts.
 func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int, error)) (total int, err error) {
-	s.nudgeTimeout, s.stopping = 0, ctx.Done()
+	s.nudgeTimeout = 0
+	s.stopping = ctx.Done()
 	poll := func(ctx context.Context) error { return s.pollLimits(ctx, true) }
 	for {
 		if err := cmp.Or(mongox.Retry(ctx, poll), s.limits.Flush(ctx)); err != nil {
@@ -119,7 +122,8 @@ func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int
 		stop := s.drainOnNudges(ctx)
 		n, err := drainRuns(ctx)
 		stop()
-		if total += n; err != nil || n == 0 {
+		total += n
+		if err != nil || n == 0 {
 			return total, err
 		}
 	}
@@ -128,7 +132,8 @@ func (s *Server) Drain(ctx context.Context, drainRuns func(context.Context) (int
 // drainOnNudges performs the due passes whenever this process sends a nudge, until stop is called. Without it, a slot that one run frees
 // during Drain would stay unused until the slowest of the other runs has returned.
 func (s *Server) drainOnNudges(ctx context.Context) (stop func()) {
-	sent, quit := make(chan struct{}, 1), make(chan struct{})
+	sent := make(chan struct{}, 1)
+	quit := make(chan struct{})
 	stopListening := s.limits.listenForSends(sent)
 	var background sync.WaitGroup
 	background.Go(func() {
@@ -151,7 +156,8 @@ func (s *Server) pollLimits(ctx context.Context, mustList bool) (failures error)
 		if err != nil {
 			return err
 		}
-		s.statusByLimit, s.limitsListedAt = stored, time.Now()
+		s.statusByLimit = stored
+		s.limitsListedAt = time.Now()
 	}
 	failures = s.storeDeclaredQuotas(ctx)
 	for name, status := range s.statusByLimit {
@@ -183,7 +189,8 @@ func (s *Server) storeDeclaredQuotas(ctx context.Context) (failures error) {
 			continue
 		}
 		if err := s.limits.declareLimit(ctx, name, quotas, s.limitsWithStoredQuotas[name] && !exists); err == nil {
-			s.limitsWithStoredQuotas[name], s.statusByLimit[name] = true, statusBusy // assume that the limit has holders, so that it gets a pass
+			s.limitsWithStoredQuotas[name] = true
+			s.statusByLimit[name] = statusBusy // assume that the limit has holders, so that it gets a pass
 		} else if !s.reportIfDamaged(err) {
 			failures = cmp.Or(failures, err)
 		}
@@ -193,7 +200,8 @@ func (s *Server) storeDeclaredQuotas(ctx context.Context) (failures error) {
 
 func (s *Server) reportIfDamaged(err error) (isDamaged bool) {
 	var damage *mongostore.DamagedError
-	if isDamaged = errors.As(err, &damage); isDamaged {
+	isDamaged = errors.As(err, &damage)
+	if isDamaged {
 		s.limits.cfg.OnDamaged(damage)
 		s.limits.log.Error("flow: a limit is damaged, and admits nothing until it is repaired", "limit", damage.ExecutionID, "error", err)
 	}

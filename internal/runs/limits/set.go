@@ -96,7 +96,8 @@ func (s *Set) Exists(ctx context.Context) (bool, error) {
 func (s *Set) markQueueAsLimited(ctx context.Context) error {
 	ctx, cancel := s.runStore.WithOpTimeout(ctx)
 	defer cancel()
-	update, upsert := rawbson.Op("$setOnInsert", rawbson.Op("since", s.now())), options.UpdateOne().SetUpsert(true)
+	update := rawbson.Op("$setOnInsert", rawbson.Op("since", s.now()))
+	upsert := options.UpdateOne().SetUpsert(true)
 	if _, err := s.runStore.Counters().UpdateOne(ctx, document.ByID(runformat.LimitsMarkerID), update, upsert); err != nil {
 		return fmt.Errorf("flow: record that the queue has limits: %w", err)
 	}
@@ -140,7 +141,8 @@ func (s *Set) SetQuota(ctx context.Context, name, key string, q *Quota, declared
 		if l.Declared == nil {
 			l.Declared = declared
 		}
-		if delete(l.Overrides, key); q == nil {
+		delete(l.Overrides, key)
+		if q == nil {
 			return nil
 		}
 		if key != "" && countOverriddenKeys(l.Overrides) >= MaxOverrides {

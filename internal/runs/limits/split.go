@@ -43,7 +43,8 @@ const release4Fence = "(this limit is split and needs a newer mongostore; upgrad
 // records only once the split is committed. If this pass moved the holders too, one that was released just before that commit would get a
 // holder record but no recheck record. It would then keep its slot until a sweep finds it.
 func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movable []holder, mustMove bool) {
-	l, above := p.limit, p.limits.thresholds
+	l := p.limit
+	above := p.limits.thresholds
 	for _, h := range l.Holders {
 		r := runs[h.Run]
 		needsNoPass := !h.IsRated && !r.hasReleased(h) && r.ticketStates[h.Ticket] != runformat.TicketWaiting && r.needsSlot(h)
@@ -51,15 +52,20 @@ func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movab
 			movable = append(movable, h)
 		}
 	}
-	entries, isLarge := len(movable)+len(l.KeyStarts), len(movable) > above.holders || len(l.KeyStarts) > above.keys
+	entries := len(movable) + len(l.KeyStarts)
+	isLarge := len(movable) > above.holders || len(l.KeyStarts) > above.keys
 	switch needsSpace := u.isDocumentFull() && u.freeSlotsInTotal() > 0; {
 	case needsSpace && entries == 0:
 		p.limits.log.Warn("flow: tickets wait because too much of the work that a limit has admitted has not begun", "limit", l.ID)
 	case l.IsSplit:
 		mustMove = needsSpace || entries > above.entries
-		p.hasLimitChanged, p.needsImmediateRepeat = p.hasLimitChanged || mustMove, p.needsImmediateRepeat || needsSpace
+		p.hasLimitChanged = p.hasLimitChanged || mustMove
+		p.needsImmediateRepeat = p.needsImmediateRepeat || needsSpace
 	case needsSpace, isLarge && p.now.Sub(l.Release4SeenAt) >= release4GracePeriod:
-		l.IsSplit, l.Sweep, p.hasLimitChanged, p.needsImmediateRepeat = true, sweepPosition{At: p.now}, true, true
+		l.IsSplit = true
+		l.Sweep = sweepPosition{At: p.now}
+		p.hasLimitChanged = true
+		p.needsImmediateRepeat = true
 	}
 	return movable, mustMove
 }
@@ -72,7 +78,8 @@ func (p *admissionPass) moveToRecords(ctx context.Context, movable []holder) err
 	if err := p.limits.writeRecords(ctx, append(holderRecords.upserts(l.ID, movable), startsUpserts(l)...)); err != nil {
 		return err
 	}
-	l.Holders, l.KeyStarts = withoutTicketsOf(l.Holders, movable), nil
+	l.Holders = withoutTicketsOf(l.Holders, movable)
+	l.KeyStarts = nil
 	_, err := p.limits.limitStore.Commit(ctx, l, mongostore.Changes{})
 	p.isLimitCommitted = err == nil
 	return err

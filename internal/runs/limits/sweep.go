@@ -39,7 +39,8 @@ type sweepPosition struct {
 // the opposite order, the pass could miss a release that happens between the two calls. It could then move that holder to a record, and the
 // slot would stay taken until a sweep finds it.
 func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
-	l, released := p.limit, p.limits.takeReleased(p.limit.ID)
+	l := p.limit
+	released := p.limits.takeReleased(p.limit.ID)
 	if l.Stamp == 0 { // the document is new or was rebuilt, and an earlier document of this limit may have left records
 		err = p.records.updateSplit(ctx)
 	}
@@ -77,7 +78,8 @@ func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 
 // sweep deletes some expired starts and returns the next holders to check, if a sweep is due.
 func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
-	position, now := &p.limit.Sweep, p.limits.now()
+	position := &p.limit.Sweep
+	now := p.limits.now()
 	if now.Sub(position.At).Abs() < sweepInterval {
 		return nil, nil
 	}
@@ -89,7 +91,10 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 	if len(holders) == holdersPerSweep {
 		next = holders[len(holders)-1]
 	}
-	position.At, position.HolderKey, position.HolderTicket, p.hasLimitChanged = now, next.Key, next.Ticket, true
+	position.At = now
+	position.HolderKey = next.Key
+	position.HolderTicket = next.Ticket
+	p.hasLimitChanged = true
 	if err := p.deleteExpiredStarts(ctx); err != nil {
 		return nil, err
 	}
@@ -112,9 +117,12 @@ func (p *admissionPass) deleteExpiredStarts(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	from, before := startsRecords.id(l.ID, l.Sweep.StartsKey), startsRecords.end(l.ID)
-	if l.Sweep.StartsKey = ""; len(next) > 0 {
-		l.Sweep.StartsKey, before = next[0].Key, startsRecords.id(l.ID, next[0].Key)
+	from := startsRecords.id(l.ID, l.Sweep.StartsKey)
+	before := startsRecords.end(l.ID)
+	l.Sweep.StartsKey = ""
+	if len(next) > 0 {
+		l.Sweep.StartsKey = next[0].Key
+		before = startsRecords.id(l.ID, next[0].Key)
 	}
 	// Compute the expiry from PassedAt, not from now. An operator may have lengthened Per since this pass loaded the limit. A start that
 	// has expired since then under the old Per still counts under the new one, so deleting it would let its key exceed the rate.

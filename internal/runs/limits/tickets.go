@@ -61,7 +61,9 @@ func IssuedAt(id string) time.Time {
 // Field builds the "tickets" field of a run's document. It is a copy of the tickets in the run's snapshot, which is JSON text that MongoDB
 // cannot index. See docs/storage-format.md#the-run.
 func Field(tickets []runformat.IssuedTicket) document.Tickets {
-	states, held, waiting := bson.D{}, []string{}, map[runformat.Ticket][]string{}
+	states := bson.D{}
+	held := []string{}
+	waiting := map[runformat.Ticket][]string{}
 	var oldestFirst []runformat.Ticket
 	for _, t := range slices.SortedFunc(slices.Values(tickets), compareOldestFirst) {
 		states = append(states, bson.E{Key: strings.ReplaceAll(t.ID, "\x00", ""), Value: t.State}) // BSON forbids NUL in a key
@@ -69,12 +71,16 @@ func Field(tickets []runformat.IssuedTicket) document.Tickets {
 		t.Cost = 0
 		if !t.IsWaiting() {
 			held = append(held, t.Limit)
-		} else if waiting[t.Ticket] = append(waiting[t.Ticket], t.ID); len(waiting[t.Ticket]) == 1 {
+			continue
+		}
+		waiting[t.Ticket] = append(waiting[t.Ticket], t.ID)
+		if len(waiting[t.Ticket]) == 1 {
 			oldestFirst = append(oldestFirst, t.Ticket)
 		}
 	}
 	field := rawbson.Op("states", states)
-	if slices.Sort(held); len(held) > 0 {
+	slices.Sort(held)
+	if len(held) > 0 {
 		field = append(field, bson.E{Key: "held", Value: slices.Compact(held)})
 	}
 	if i := slices.IndexFunc(tickets, func(t runformat.IssuedTicket) bool { return t.Call == "" }); i >= 0 {

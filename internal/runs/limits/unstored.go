@@ -48,7 +48,9 @@ func (s *Set) readOneWaiterPerLimit(ctx context.Context) (runs []bson.Raw, _ err
 		if len(docs) == 0 {
 			return runs, err
 		}
-		if runs, name = append(runs, docs[0]), rawbson.String(rawbson.LookupNested(docs[0], "tickets", "limit")); name == "" {
+		runs = append(runs, docs[0])
+		name = rawbson.String(rawbson.LookupNested(docs[0], "tickets", "limit"))
+		if name == "" {
 			return runs, nil
 		}
 	}

@@ -24,7 +24,10 @@ type limitUsage struct {
 }
 
 // These are upper bounds on the JSON size of one holder and of one entry of KeyStarts, not counting the run ID and the key themselves.
-const holderOverheadBytes, maxStartCountsBytes = 128, (startBucketsPerPeriod + 2) * 28
+const (
+	holderOverheadBytes = 128
+	maxStartCountsBytes = (startBucketsPerPeriod + 2) * 28
+)
 
 func newLimitUsage(l *limitState, now time.Time) *limitUsage {
 	u := &limitUsage{limit: l, now: now, byKey: map[string]quotaUsage{}}

@@ -67,7 +67,8 @@ func (u *limitUsage) addRecordsOfKeys(ctx context.Context, keys []string) error 
 func (u *limitUsage) takeUnreadKeys(keys []string) (unread []string) {
 	for _, key := range keys {
 		if u.limit.IsSplit && !u.isKeyRead[key] {
-			unread, u.isKeyRead = append(unread, key), setInMap(u.isKeyRead, key, true)
+			unread = append(unread, key)
+			u.isKeyRead = setInMap(u.isKeyRead, key, true)
 		}
 	}
 	return unread

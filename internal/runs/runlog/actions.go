@@ -47,7 +47,8 @@ func (h *History) Actions(status string, run *runformat.GenerationState) (action
 	defer h.mu.RUnlock()
 	bySeq := func(a, b *Checkpoint) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Name, b.Name)) }
 	for _, record := range slices.SortedFunc(slices.Values(h.actionRecords), bySeq) {
-		step, state := runformat.ParseCall(record.Name).Name, runformat.ActionOpen
+		step := runformat.ParseCall(record.Name).Name
+		state := runformat.ActionOpen
 		switch outcome := h.byName[runformat.StepCall(step, run.Resumes[step])]; {
 		case outcome != nil && outcome.Kind != KindResult:
 			state = runformat.ActionFailed

@@ -107,7 +107,9 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	for _, field := range [...][2]string{
 		{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}, {"key", cp.EarlierKey},
 	} {
-		if name, text := field[0], field[1]; text != "" {
+		name := field[0]
+		text := field[1]
+		if text != "" {
 			doc = bsoncore.AppendStringElement(doc, name, text)
 		}
 	}
@@ -170,11 +172,16 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 		Name: text("_id", "name"), Kind: text("kind"), Message: text("error"), Data: parsePayload(doc.Lookup("data")),
 		Signal: number("signal"), Attempts: int(number("attempts")), Seq: int(number("seq")), Duration: time.Duration(number("duration")),
 	}
-	cp.StreamAttempt, cp.MapName, cp.BegunItems = number("stream_attempt"), text("map"), int(number("begun"))
+	cp.StreamAttempt = number("stream_attempt")
+	cp.MapName = text("map")
+	cp.BegunItems = int(number("begun"))
 	at, _ := doc.Lookup("at").TimeOK()
-	cp.At, cp.Role, cp.Branch = at.UTC(), runformat.StepRole(text("role")), text("branch")
+	cp.At = at.UTC()
+	cp.Role = runformat.StepRole(text("role"))
+	cp.Branch = text("branch")
 	sentAt, _ := doc.Lookup("sent_at").TimeOK()
-	cp.SentAt, cp.EarlierKey = sentAt.UTC(), text("key")
+	cp.SentAt = sentAt.UTC()
+	cp.EarlierKey = text("key")
 	cp.Read = parseRead(doc.Lookup("read"), cp.Data)
 	cp.Resolved, _ = doc.Lookup("resolved").BooleanOK()
 	cp.Recovered, _ = doc.Lookup("recovered").BooleanOK()

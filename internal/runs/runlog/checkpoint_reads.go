@@ -70,7 +70,8 @@ func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History
 	if cached != nil {
 		missing, agrees, err = s.readBeyond(ctx, g, cached.summary())
 	}
-	if h = cached; !agrees && err == nil {
+	h = cached
+	if !agrees && err == nil {
 		h = &History{ID: g}
 		missing, err = s.Read(ctx, g)
 	}

@@ -76,7 +76,8 @@ func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Ch
 // while other inserts succeeded, so it was only queued behind them. In the second, the server is overloaded, and repeating the step would
 // add to its load.
 func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
-	began, mayBatch := time.Now(), len(doc) <= MaxBatchedCheckpointBytes
+	began := time.Now()
+	mayBatch := len(doc) <= MaxBatchedCheckpointBytes
 	var backoff mongox.Backoff
 	for try := 0; ; try++ {
 		storedBefore := s.storedCount.Load()
@@ -139,7 +140,8 @@ func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Che
 // its own command. For a shared one, the router would visit the runs' shards one after the other, and would continue after a write concern
 // error. A command for one run has neither problem, because all checkpoints of a run are on one shard.
 func (s *Store) tryInsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
-	docs, size := make([]bson.Raw, len(series)), 0
+	docs := make([]bson.Raw, len(series))
+	size := 0
 	for i, cp := range series {
 		docs[i] = cp.Marshal(g)
 		size += len(docs[i])

@@ -45,7 +45,8 @@ func (h *History) Add(cp *Checkpoint) (isNew bool) {
 	if h.byName[cp.Name] != nil {
 		return false
 	}
-	h.byName, h.LastSeq = withKey(h.byName, cp.Name, cp), max(h.LastSeq, cp.Seq)
+	h.byName = withKey(h.byName, cp.Name, cp)
+	h.LastSeq = max(h.LastSeq, cp.Seq)
 	h.bytes += checkpointOverheadBytes + len(cp.Name) + len(cp.MapName) + len(cp.Message) + cp.Data.Size() + cp.Read.Size()
 	if cp.Signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.Signal, true)
@@ -155,7 +156,8 @@ func (h *History) summary() historySummary {
 	}
 	for _, cp := range h.byName {
 		if !s.gaps[cp.Seq] {
-			s.count, s.sumOfAt = s.count+1, s.sumOfAt+cp.At.UnixMilli()
+			s.count++
+			s.sumOfAt += cp.At.UnixMilli()
 		}
 	}
 	return s
@@ -211,7 +213,8 @@ func (c *HistoryCache) Put(h *History) {
 	for c.bytes+size > c.MaxBytes {
 		c.remove(c.order.Front().Value.(cachedHistory).ID.Run)
 	}
-	c.byRun, c.bytes = withKey(c.byRun, h.ID.Run, c.order.PushBack(cachedHistory{h, size})), c.bytes+size
+	c.byRun = withKey(c.byRun, h.ID.Run, c.order.PushBack(cachedHistory{h, size}))
+	c.bytes += size
 }
 
 func (c *HistoryCache) remove(run string) *History {

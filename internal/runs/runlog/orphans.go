@@ -73,7 +73,8 @@ func documentSets(id string, run *runformat.State) (sets []documentSet) {
 // the log.
 func orphanSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, orphan := range run.Orphans {
-		if sets = append(sets, GenerationID{orphan, id}); orphan != run.Stream.Origin {
+		sets = append(sets, GenerationID{orphan, id})
+		if orphan != run.Stream.Origin {
 			sets = append(sets, logID{orphan, id})
 		}
 	}
@@ -94,7 +95,8 @@ func (c *OrphanCleaner) readGenerations(ctx context.Context, ids []string) (map[
 	runs := make(map[string]*runformat.State, len(docs))
 	for _, doc := range docs {
 		run := new(runformat.State)
-		run.Generation, run.Stream.Origin = objectIDIn(doc, "member"), originOf(doc)
+		run.Generation = objectIDIn(doc, "member")
+		run.Stream.Origin = originOf(doc)
 		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(endedPeriodsField.Key))), &run.EndedPeriods) // confirmOrphan detects damage
 		_ = json.Unmarshal([]byte(rawbson.String(doc.Lookup(orphansField.Key))), &run.Orphans)
 		runs[rawbson.String(doc.Lookup("_id"))] = run
@@ -125,7 +127,8 @@ func (c *OrphanCleaner) selectOrphans(ctx context.Context, sets []documentSet) (
 	if err != nil {
 		return nil, nil, err
 	}
-	isOrphan, errs := make([]bool, len(sets)), make([]error, len(sets))
+	isOrphan := make([]bool, len(sets))
+	errs := make([]error, len(sets))
 	wait.RunConcurrently(len(sets), func(i int) {
 		switch run, exists := stored[ids[i]]; {
 		case !exists:

@@ -49,14 +49,16 @@ func (s *OrphanScanner) NeedsFullScan(now time.Time) bool {
 // Scan deletes the orphans among the generations that began after the low-water mark of earlier scans and before cutoff. Once per
 // fullScanInterval, it also covers the generations before the mark.
 func (s *OrphanScanner) Scan(ctx context.Context, now, cutoff time.Time) error {
-	next, isFull := s.progress, s.NeedsFullScan(now)
+	next := s.progress
+	isFull := s.NeedsFullScan(now)
 	if cutoff.After(next.mark) { // keep a later mark from an engine with a shorter retention, because a full scan must reach that mark
 		next.mark = cutoff
 	}
 	s.progress.mark = s.Cleaner.lowerMark(s.progress.mark)
 	from := s.progress.mark
 	if isFull {
-		from, next.fullAt = time.Unix(0, 0), now
+		from = time.Unix(0, 0)
+		next.fullAt = now
 	}
 	foundAny, err := s.scanGenerations(ctx, from, next.mark, cutoff)
 	if err != nil {
@@ -139,7 +141,8 @@ func (s *Store) generationsBetween(ctx context.Context, after, before Generation
 func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
 	mark, hasMark := doc.Lookup("before").TimeOK()
 	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
-	if s.progress = (scanProgress{mark, fullAt}); !hasMark || !hasFullAt || !s.progress.isValid(now) {
+	s.progress = (scanProgress{mark, fullAt})
+	if !hasMark || !hasFullAt || !s.progress.isValid(now) {
 		s.progress = scanProgress{}
 	}
 }

@@ -22,6 +22,7 @@ func (s *Streams) AfterRewind(ctx context.Context, g GenerationID, old runformat
 			w.state.Unresolved = withKey(w.state.Unresolved, step, cp.StreamAttempt)
 		}
 	}
-	w.state.Generation, w.state.Rewound = g.Generation, w.state.End
+	w.state.Generation = g.Generation
+	w.state.Rewound = w.state.End
 	return w.state, err
 }

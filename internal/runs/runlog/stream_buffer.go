@@ -63,10 +63,12 @@ const (
 // addEntryLocked adds an entry to the buffer and schedules a write. After a failed write it drops the entry, but still sets the emitter's
 // lastEntry. Emitter.End then returns the write's error, so a step whose items were lost cannot succeed.
 func (w *Writer) addEntryLocked(entry logEntry) {
-	if entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1; w.err != nil {
+	entry.emitter.lastEntry = w.writtenCount + len(w.buffered) + 1
+	if w.err != nil {
 		return
 	}
-	w.buffered, w.bufferedBytes = append(w.buffered, entry), w.bufferedBytes+entry.size()
+	w.buffered = append(w.buffered, entry)
+	w.bufferedBytes += entry.size()
 	if w.timer == nil {
 		w.timer = time.AfterFunc(w.streams.untilStreamWrite(), func() { _ = w.Flush() }) // an error fails the activation
 	}
@@ -107,7 +109,8 @@ func (w *Writer) flushEntries(count int) error {
 		w.sending.Lock()
 		if entries, _ := w.nextEntries(count); len(entries) > 0 {
 			err := w.writeEntries(entries)
-			if w.removeEntries(entries, err); err != nil {
+			w.removeEntries(entries, err)
+			if err != nil {
 				w.host.Fail(err)
 			}
 		}
@@ -134,12 +137,15 @@ func (w *Writer) removeEntries(written []logEntry, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err != nil {
-		w.buffered, w.bufferedBytes, w.err = nil, 0, err
+		w.buffered = nil
+		w.bufferedBytes = 0
+		w.err = err
 	} else {
 		for _, entry := range written {
 			w.bufferedBytes -= entry.size()
 		}
-		w.buffered, w.writtenCount = slices.Delete(w.buffered, 0, len(written)), w.writtenCount+len(written)
+		w.buffered = slices.Delete(w.buffered, 0, len(written))
+		w.writtenCount += len(written)
 	}
 	if len(w.buffered) == 0 && w.timer != nil {
 		w.timer.Stop()

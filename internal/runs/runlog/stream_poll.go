@@ -76,7 +76,8 @@ func (s *Streams) subscribe(id string) (sub subscriber, unsubscribe func()) {
 	return sub, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if delete(s.subscribers[id], sub); len(s.subscribers[id]) == 0 {
+		delete(s.subscribers[id], sub)
+		if len(s.subscribers[id]) == 0 {
 			delete(s.subscribers, id)
 		}
 	}
@@ -164,10 +165,12 @@ const maxPollBytes = 8 << 20
 
 func (s *Streams) answerPoll(requests []*pollRequest) {
 	for len(requests) > 0 {
-		n, ids := 0, map[string]bool{}
+		n := 0
+		ids := map[string]bool{}
 		for size := 0; n < len(requests) && size < maxPollBytes; n++ {
 			if id := requests[n].log.Run; !ids[id] {
-				ids[id], size = true, size+200+4*len(id)
+				ids[id] = true
+				size = size + 200 + 4*len(id)
 			}
 		}
 		err := s.answerInOneCommand(requests[:n])
@@ -201,7 +204,9 @@ func (s *Streams) answerInOneCommand(requests []*pollRequest) error {
 		lastChunks = append(lastChunks, ofLog[len(ofLog)-1])
 	}
 	for _, request := range requests {
-		request.chunks, request.run, request.isIncomplete = chunks[request.log], runs[request.log.Run], isIncomplete
+		request.chunks = chunks[request.log]
+		request.run = runs[request.log.Run]
+		request.isIncomplete = isIncomplete
 	}
 	return s.Store.awaitDurable(ctx, lastChunks...)
 }
@@ -209,7 +214,8 @@ func (s *Streams) answerInOneCommand(requests []*pollRequest) error {
 // pollPipeline reads new chunks and the state of their runs. It joins the two collections so that a poll is one command.
 func (s *Streams) pollPipeline(requests []*pollRequest) bson.A {
 	op := rawbson.Op
-	ends, runs := map[logID]int64{}, map[string]bool{}
+	ends := map[logID]int64{}
+	runs := map[string]bool{}
 	for _, request := range requests {
 		if end, ok := ends[request.log]; !request.log.Generation.IsZero() && (!ok || request.after < end) {
 			ends[request.log] = request.after
@@ -218,9 +224,11 @@ func (s *Streams) pollPipeline(requests []*pollRequest) bson.A {
 			runs[request.log.Run] = true
 		}
 	}
-	ranges, ids := bson.A{}, bson.A{}
+	ranges := bson.A{}
+	ids := bson.A{}
 	for log, end := range ends {
-		ranges, ids = append(ranges, op("_id", log.between(end+1, math.MaxInt64))), append(ids, log.Run)
+		ranges = append(ranges, op("_id", log.between(end+1, math.MaxInt64)))
+		ids = append(ids, log.Run)
 	}
 	filter := op("_id", op("$in", ids))
 	if len(ranges) > 0 {
@@ -237,7 +245,8 @@ func (s *Streams) pollPipeline(requests []*pollRequest) bson.A {
 }
 
 func parsePoll(docs []bson.Raw) (chunks map[logID][]*chunk, runs map[string]runSummary, _ error) {
-	chunks, runs = map[logID][]*chunk{}, map[string]runSummary{}
+	chunks = map[logID][]*chunk{}
+	runs = map[string]runSummary{}
 	for _, doc := range docs {
 		g, isChunk := generationOf(doc)
 		if !isChunk {

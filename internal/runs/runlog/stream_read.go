@@ -56,7 +56,9 @@ func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func
 	defer unsubscribe()
 	ctx = mongox.MarkRetried(ctx)
 	var backoff mongox.Backoff
-	for failures, lastProblem := 0, ""; ; {
+	failures := 0
+	lastProblem := ""
+	for {
 		var err error
 		switch {
 		case ctx.Err() != nil:
@@ -70,13 +72,16 @@ func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func
 		}
 		switch {
 		case err == nil:
-			failures, lastProblem, backoff = 0, "", mongox.Backoff{}
+			failures = 0
+			lastProblem = ""
+			backoff = mongox.Backoff{}
 		case errors.Is(err, errStreamEnded):
 			return nil
 		case errors.Is(err, ErrItemsExpired), IsFinalReadError(err):
 			return err
 		case ctx.Err() == nil:
-			failures, lastProblem = failures+1, err.Error()
+			failures++
+			lastProblem = err.Error()
 			if r.mustLoad || r.mustRead { // the shared poll has its own backoff
 				backoff.Wait(ctx, err, min(time.Duration(failures)*2*streamInterval, maxStreamPoll))
 			}
@@ -103,9 +108,14 @@ func (r *logReader) load(ctx context.Context) error {
 			return err
 		}
 	}
-	r.isFinished, r.finalEnd, r.limit = runformat.IsFinished(stored.Status), stored.Stream.End, stored.Stream.MaxPosition(stored.Status)
-	r.isSettled, r.version = r.isFinished && stored.Version == r.version, stored.Version
-	r.mustLoad, r.mustRead, r.loadedAt = false, r.isPositioned, time.Now()
+	r.isFinished = runformat.IsFinished(stored.Status)
+	r.finalEnd = stored.Stream.End
+	r.limit = stored.Stream.MaxPosition(stored.Status)
+	r.isSettled = r.isFinished && stored.Version == r.version
+	r.version = stored.Version
+	r.mustLoad = false
+	r.mustRead = r.isPositioned
+	r.loadedAt = time.Now()
 	if r.isFinished && !r.isPositioned {
 		return errStreamEnded
 	}
@@ -132,7 +142,9 @@ func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) 
 
 // seek positions the reader, so that its next read begins with the chunk that has the first item to yield.
 func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
-	log, after, start := logID{stored.Stream.Origin, stored.ID}, r.after, stored.Stream.Start
+	log := logID{stored.Stream.Origin, stored.ID}
+	after := r.after
+	start := stored.Stream.Start
 	switch isNewLog := !r.loadedAt.IsZero(); {
 	case after <= 0 && isNewLog: // the log was created after Stream was called, so all its items are new
 		after = 0
@@ -141,9 +153,11 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 		if err != nil {
 			return err
 		}
-		after, r.minReruns = max(last+after, start), stored.Stream.Reruns
+		after = max(last+after, start)
+		r.minReruns = stored.Stream.Reruns
 	case after == 0:
-		after, r.minReruns = start, stored.Stream.Reruns
+		after = start
+		r.minReruns = stored.Stream.Reruns
 	}
 	var end int64
 	if after > 0 {
@@ -151,11 +165,15 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 		if err != nil {
 			return err
 		}
-		if end = last; last > after {
+		end = last
+		if last > after {
 			end = first - 1
 		}
 	}
-	r.log, r.after, r.end, r.isPositioned = log, after, end, true
+	r.log = log
+	r.after = after
+	r.end = end
+	r.isPositioned = true
 	return nil
 }
 
@@ -182,7 +200,9 @@ func (r *logReader) read(ctx context.Context) error {
 	case r.isFinished && r.end >= r.finalEnd:
 		return errStreamEnded
 	case r.isFinished: // the run is being deleted, or a new primary has yet to show its last chunks
-		if r.mustLoad, r.missingSince = true, cmp.Or(r.missingSince, time.Now()); time.Since(r.missingSince) > insertRetryPeriod {
+		r.mustLoad = true
+		r.missingSince = cmp.Or(r.missingSince, time.Now())
+		if time.Since(r.missingSince) > insertRetryPeriod {
 			return &mongostore.DamagedError{ExecutionID: r.id, Field: "stream", Reason: "lacks its last items"}
 		}
 		return fmt.Errorf("flow: the last items of run %q are missing", r.id)
@@ -212,7 +232,9 @@ func (r *logReader) deliver(ctx context.Context, chunks []*chunk) error {
 				return errStreamEnded
 			}
 		}
-		r.end, r.mayBeginLate, r.activeAt = c.last(), false, time.Now()
+		r.end = c.last()
+		r.mayBeginLate = false
+		r.activeAt = time.Now()
 	}
 	r.mustRead = r.mustRead || time.Since(began) > maxStreamPoll // a slow consumer's backlog would fill the reply of a shared poll
 	return nil
@@ -238,10 +260,12 @@ func (r *logReader) await(ctx context.Context, sub subscriber) error {
 		r.mustLoad = true
 		return nil
 	case c := <-sub.written:
-		if r.mustLoad = c.log != r.log; r.mustLoad {
+		r.mustLoad = c.log != r.log
+		if r.mustLoad {
 			return nil
 		}
-		if r.mustRead = c.first > r.end+1; r.mustRead {
+		r.mustRead = c.first > r.end+1
+		if r.mustRead {
 			return nil
 		}
 		return r.deliver(ctx, []*chunk{c})

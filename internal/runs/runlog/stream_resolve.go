@@ -68,7 +68,8 @@ func (w *Writer) restoreAttempt(ctx context.Context, step string, attempt int64)
 	var log logID
 	var end int64
 	w.withState(func() {
-		log, end = w.logID(), w.state.End
+		log = w.logID()
+		end = w.state.End
 		w.addEntryLocked(logEntry{emitter: em})
 	})
 	if attempt != 0 {

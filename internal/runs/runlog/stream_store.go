@@ -62,7 +62,8 @@ func (s *Store) forEachChunk(ctx context.Context, log logID, after int64, projec
 	for {
 		chunks, more, err := s.readChunks(ctx, log, after, projection)
 		for _, c := range chunks {
-			if after = c.last(); !fn(c) {
+			after = c.last()
+			if !fn(c) {
 				return nil
 			}
 		}
@@ -114,7 +115,8 @@ func (s *Store) awaitDurable(ctx context.Context, chunks ...*chunk) error {
 	}
 	var keys, nonces bson.A
 	for _, c := range chunks {
-		keys, nonces = append(keys, c.log.owner().key(c.first)), append(nonces, c.nonce)
+		keys = append(keys, c.log.owner().key(c.first))
+		nonces = append(nonces, c.nonce)
 	}
 	found, err := s.countJournaled(ctx, bson.D{{Key: "_id", Value: rawbson.Op("$in", keys)}, {Key: "nonce", Value: rawbson.Op("$in", nonces)}})
 	if err == nil && found < len(chunks) {
@@ -176,7 +178,8 @@ func (s *Store) ContinueLog(ctx context.Context, id string, old runformat.Stream
 // LatestItems returns the last items of a run, oldest first. It sends no command if the run has no log.
 func (s *Store) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []Item, _ error) {
 	log := logID{stream.Origin, id}
-	for filter, more := log.filterBetween(0, stream.MaxPosition(status)), stream.Exists(); more && len(items) < limit; {
+	filter := log.filterBetween(0, stream.MaxPosition(status))
+	for more := stream.Exists(); more && len(items) < limit; {
 		chunks, hasMore, err := s.findChunks(ctx, log, filter, nil, -1, limit/4)
 		if err != nil {
 			return nil, err
@@ -186,7 +189,8 @@ func (s *Store) LatestItems(ctx context.Context, id, status string, stream runfo
 				hasMore = false
 				break
 			}
-			items, filter = append(c.items, items...), log.filterBetween(0, c.first-1)
+			items = append(c.items, items...)
+			filter = log.filterBetween(0, c.first-1)
 		}
 		more = hasMore
 	}

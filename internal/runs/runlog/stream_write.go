@@ -22,7 +22,8 @@ import (
 // means that no earlier activation can have written chunks beyond stored.End. NewWriter sends no command.
 func (s *Streams) NewWriter(host Host, id GenerationID, stored runformat.Stream, began time.Time, beganClean bool) *Writer {
 	w := &Writer{streams: s, host: host, id: id, beganClean: beganClean, state: stored, activeAt: began}
-	if w.state.Unresolved = nil; stored.Generation == id.Generation {
+	w.state.Unresolved = nil
+	if stored.Generation == id.Generation {
 		w.state.Unresolved = maps.Clone(stored.Unresolved)
 	}
 	w.exists.Store(stored.Exists())
@@ -40,7 +41,9 @@ func (w *Writer) ApplyTo(stream *runformat.Stream) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	*stream = w.state
-	if stream.Unresolved, stream.Generation = maps.Clone(w.state.Unresolved), w.id.Generation; len(w.state.Unresolved) == 0 {
+	stream.Unresolved = maps.Clone(w.state.Unresolved)
+	stream.Generation = w.id.Generation
+	if len(w.state.Unresolved) == 0 {
 		stream.Generation = bson.NilObjectID
 	}
 }
@@ -78,7 +81,8 @@ const defaultMaxWritePause = 30 * time.Second / 4 // a quarter of the default Le
 // would fail the activation, and the step would run again.
 func (w *Writer) prepareWriteWithRetries(ctx context.Context) error {
 	var backoff mongox.Backoff
-	for try, began := 0, time.Now(); ; try++ {
+	began := time.Now()
+	for try := 0; ; try++ {
 		err := w.prepareWrite(ctx)
 		if mongox.IsOverloaded(err) {
 			began = time.Now()
@@ -118,7 +122,8 @@ func (w *Writer) createLog(ctx context.Context) error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.state.Origin, w.isCurrent = w.id.Generation, true
+	w.state.Origin = w.id.Generation
+	w.isCurrent = true
 	w.exists.Store(true)
 	return nil
 }
@@ -144,8 +149,10 @@ func (w *Writer) readLogEnd(ctx context.Context) error {
 func (w *Writer) newChunk(entries []logEntry) (*chunk, map[*Emitter]int64) {
 	state := &w.state
 	c := &chunk{log: w.logID(), first: state.End + 1, generation: w.id.Generation, reruns: state.Reruns}
-	c.nonce, c.at = bson.NewObjectID(), w.streams.Now()
-	attempts, latest := map[*Emitter]int64{}, map[string]int64{}
+	c.nonce = bson.NewObjectID()
+	c.at = w.streams.Now()
+	attempts := map[*Emitter]int64{}
+	latest := map[string]int64{}
 	for _, entry := range entries {
 		em := entry.emitter
 		attempt, isKnown := attempts[em]
@@ -166,7 +173,8 @@ func (w *Writer) newChunk(entries []logEntry) (*chunk, map[*Emitter]int64) {
 			attempt = cmp.Or(attempt, c.last()+1)
 			c.add(Item{Step: em.step, Attempt: attempt, Data: entry.data})
 		}
-		attempts[em], latest[em.step] = attempt, attempt
+		attempts[em] = attempt
+		latest[em.step] = attempt
 	}
 	return c, attempts
 }
@@ -179,7 +187,8 @@ func (w *Writer) noteChunk(c *chunk, attempts map[*Emitter]int64) {
 	for em, attempt := range attempts {
 		em.attempt = attempt
 	}
-	if w.state.End = c.last(); c.generation != w.id.Generation {
+	w.state.End = c.last()
+	if c.generation != w.id.Generation {
 		return
 	}
 	for _, item := range c.items {

@@ -32,16 +32,20 @@ const retryingRunsBatchSize = 1001
 // reads at most that many runs.
 func (q *Queue) CountFailures(ctx context.Context, maxRuns int) (c FailureCounts, err error) {
 	now := q.store.Now()
-	c.RetryingByWorkflow, c.FailingByWorkflow = map[string]int{}, map[string]int{}
+	c.RetryingByWorkflow = map[string]int{}
+	c.FailingByWorkflow = map[string]int{}
 	c.IsPartial, err = q.scanRetryingRuns(ctx, listPosition{}, maxRuns, func(r Row, _ listPosition) bool {
 		c.RetryingByWorkflow[r.DefinitionID]++
-		if c.Retrying++; !r.Failure.IsStuck(now) {
+		c.Retrying++
+		if !r.Failure.IsStuck(now) {
 			return true
 		}
-		if c.Failing++; r.Failure.IsBlocked() {
+		c.Failing++
+		if r.Failure.IsBlocked() {
 			c.Blocked++
 		}
-		if c.FailingByWorkflow[r.DefinitionID]++; c.OldestFailure.IsZero() || r.Failure.Since.Before(c.OldestFailure) {
+		c.FailingByWorkflow[r.DefinitionID]++
+		if c.OldestFailure.IsZero() || r.Failure.Since.Before(c.OldestFailure) {
 			c.OldestFailure = r.Failure.Since
 		}
 		return true
@@ -76,7 +80,8 @@ func (q *Queue) listRetryingRuns(
 		case len(rows) == limit:
 			next = last.encodeCursor(retryingCursorDigest)
 		default:
-			rows, last = append(rows, r), at
+			rows = append(rows, r)
+			last = at
 		}
 		return next == ""
 	})
@@ -132,7 +137,8 @@ func (q *Queue) scanRetryingRuns(
 			}
 		}
 		hasMore := len(docs) == size
-		switch isPartial = isPartial || hasMore && maxRuns > 0; {
+		isPartial = isPartial || hasMore && maxRuns > 0
+		switch {
 		case hasMore && maxRuns <= 0:
 		case at.phase == phaseByTime:
 			at = listPosition{phase: phaseMissingTime}

@@ -68,7 +68,8 @@ func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	defer cancel()
 	_, own := q.store.Origin()
 	prefix := strings.TrimSuffix(q.store.Prefix(), runformat.QueuePrefix(own))
-	pattern, names := regexp.MustCompile("^"+regexp.QuoteMeta(prefix)+"flow_(?:([A-Za-z0-9]+)_)?executions$"), []string{own}
+	pattern := regexp.MustCompile("^" + regexp.QuoteMeta(prefix) + "flow_(?:([A-Za-z0-9]+)_)?executions$")
+	names := []string{own}
 	collections, err := q.store.Database().ListCollectionNames(ctx, bson.D{}, options.ListCollections().SetAuthorizedCollections(true))
 	for _, collection := range slices.Sorted(slices.Values(collections)) {
 		if m := pattern.FindStringSubmatch(collection); m != nil && m[1] != own {

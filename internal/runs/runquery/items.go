@@ -25,7 +25,9 @@ const (
 // LatestItems stops early after about 1 MiB or 1,000 chunks, or at a damaged chunk. Unlike flow.Engine.Describe, it reads no checkpoints.
 func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runformat.Stream, limit int) (items []runlog.Item, _ error) {
 	last := stream.MaxPosition(status)
-	for chunks, size, more := 0, 0, stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
+	chunks := 0
+	size := 0
+	for more := stream.Exists(); more && len(items) < limit && chunks < maxReadChunks && size < maxItemsBytes; {
 		docs, err := q.findLatestChunks(ctx, id, stream.Origin, last)
 		if err != nil {
 			return nil, fmt.Errorf("flow: read a stream: %w", err)
@@ -37,7 +39,9 @@ func (q *Queue) LatestItems(ctx context.Context, id, status string, stream runfo
 				more = false
 				break
 			}
-			last, chunks, size = found[0].Position-1, chunks+1, size+len(doc)
+			last = found[0].Position - 1
+			chunks++
+			size += len(doc)
 			slices.Reverse(found)
 			items = append(items, found...)
 		}

@@ -98,7 +98,8 @@ func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExam
 	if err != nil {
 		return nil, err
 	}
-	page.IsByID, page.LacksIndex = true, f.IDPrefix == "" && f.ParentID == ""
+	page.IsByID = true
+	page.LacksIndex = f.IDPrefix == "" && f.ParentID == ""
 	return page, nil
 }
 
@@ -132,7 +133,8 @@ type candidateRun struct {
 func fillPage(next candidateReader, f Filter, at listPosition, limit, maxExamined int) (*Page, error) {
 	const maxBatchSize = 1000
 	page := new(Page)
-	for n, examined := min(limit+1, maxBatchSize), 0; ; n = min(4*n, maxBatchSize, maxExamined-examined) {
+	examined := 0
+	for n := min(limit+1, maxBatchSize); ; n = min(4*n, maxBatchSize, maxExamined-examined) {
 		candidates, err := next(at, n)
 		if err != nil {
 			return nil, err
@@ -149,8 +151,10 @@ func fillPage(next candidateReader, f Filter, at listPosition, limit, maxExamine
 		if len(candidates) < n {
 			return page, nil
 		}
-		if examined += n; examined >= maxExamined {
-			page.Next, page.IsCutShort = at.encodeCursor(f.cursorDigest()), len(page.Rows) < limit
+		examined += n
+		if examined >= maxExamined {
+			page.Next = at.encodeCursor(f.cursorDigest())
+			page.IsCutShort = len(page.Rows) < limit
 			return page, nil
 		}
 	}
@@ -166,7 +170,8 @@ func (q *Queue) idOrderReader(ctx context.Context, f Filter) candidateReader {
 	case len(f.Labels) > 0:
 		listing.Labels = firstLabel(f.Labels)
 	default:
-		listing.DefinitionID, listing.Statuses = f.Workflow, keepValidStatuses(f.Statuses)
+		listing.DefinitionID = f.Workflow
+		listing.Statuses = keepValidStatuses(f.Statuses)
 	}
 	return func(after listPosition, n int) (found []candidateRun, _ error) {
 		docs, err := q.findRuns(ctx, listing.Query(after.runID, n).WithFields(rowProjection))
@@ -202,7 +207,8 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 // The server searches the text of the snapshots for State.UnreachedPayments. A copy of that list in the indexed field "run" would be
 // unreliable, because a commit by an earlier release keeps the list in the snapshot but would erase the copy.
 func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
-	ids, isMatch := make([]string, len(runs)), map[string]bool{}
+	ids := make([]string, len(runs))
+	isMatch := map[string]bool{}
 	for i, run := range runs {
 		ids[i] = run.ID
 	}
@@ -219,7 +225,8 @@ func (q *Queue) Children(ctx context.Context, parents []string, limit int) ([]Ro
 	if len(parents) == 0 {
 		return nil, nil
 	}
-	filter, sort := rawbson.Op("parent_id", rawbson.Op("$in", parents)), indexes.Ascending("parent_id", "_id")
+	filter := rawbson.Op("parent_id", rawbson.Op("$in", parents))
+	sort := indexes.Ascending("parent_id", "_id")
 	docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: rowProjection, Sort: sort, Limit: limit})
 	return q.decodeRows(docs), err
 }

@@ -123,14 +123,16 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 	if kinds != nil {
 		// The filter unknown uses $not to match a missing run.kind. A comparison with null would double the number of index ranges, which
 		// could then exceed maxMergedIndexRanges.
-		known, unknown = rawbson.Op("run.kind", rawbson.Op("$in", kinds)), rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
+		known = rawbson.Op("run.kind", rawbson.Op("$in", kinds))
+		unknown = rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}
 	if after.runID != "" {
 		earlierID = rawbson.Op("_id", rawbson.Op("$lt", after.runID))
 	}
 	if after.phase == phaseByTime {
-		from, before := math.Inf(-1), math.Inf(1)
+		from := math.Inf(-1)
+		before := math.Inf(1)
 		if !f.From.IsZero() {
 			from = document.Seconds(f.From)
 		}
@@ -140,7 +142,8 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 		if after.runID != "" {
 			sameStart := slices.Concat(known, rawbson.Op(startedAtPath, after.sortTime), earlierID)
 			sections = append(sections, listPhaseQuery{phaseByTime, sameStart, sort[1:]})
-			before, earlierID = min(before, after.sortTime), nil
+			before = min(before, after.sortTime)
+			earlierID = nil
 		}
 		period := bson.D{{Key: "$gte", Value: from}, {Key: "$lt", Value: before}}
 		sections = append(sections, listPhaseQuery{phaseByTime, slices.Concat(known, rawbson.Op(startedAtPath, period)), sort})

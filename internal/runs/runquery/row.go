@@ -136,7 +136,9 @@ func decodeFailure(stored bson.RawValue, s mongostore.Summary) *Failure {
 	version, isStored := rawbson.WholeNumber(get("version"))
 	attempts, _ := rawbson.WholeNumber(get("attempts"))
 	f := &Failure{Attempts: int(attempts), Error: rawbson.String(get("error")), RetryAt: decodeTime(get("retry_at"))}
-	f.Call, f.Since, f.StuckAt = rawbson.String(get("call")), decodeTime(get("since")), decodeTime(get("stuck_at"))
+	f.Call = rawbson.String(get("call"))
+	f.Since = decodeTime(get("since"))
+	f.StuckAt = decodeTime(get("stuck_at"))
 	switch {
 	case isStored && (version == s.Version || s.Status == runformat.Running):
 		return f

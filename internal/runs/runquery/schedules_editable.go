@@ -49,7 +49,8 @@ func (q *Queue) findEditableSchedules(ctx context.Context, after string, limit i
 	query.Hint = indexes.Ascending("status", "_id")
 	docs, err := q.findRunsEvenWithoutIndex(ctx, query)
 	if len(docs) > limit {
-		docs, next = docs[:limit], rawbson.String(docs[limit-1].Lookup("_id"))
+		docs = docs[:limit]
+		next = rawbson.String(docs[limit-1].Lookup("_id"))
 	}
 	for _, doc := range docs {
 		if s, ok := decodeEditableSchedule(q.decodeRow(doc), doc); ok {
@@ -69,7 +70,9 @@ func decodeEditableSchedule(r Row, doc bson.Raw) (s Schedule, ok bool) {
 		return s, true
 	}
 	state := run.CurrentCron(r.Status)
-	s.Spec, s.Last, s.Next = state.CronSpec, state.Due, state.Next
+	s.Spec = state.CronSpec
+	s.Last = state.Due
+	s.Next = state.Next
 	if state.SkipOverlap && !state.Due.IsZero() && !state.LastRun.IsZero() {
 		s.lastUnskippedRunID = runformat.ScheduledRunID(s.Name, state.LastRun)
 	}

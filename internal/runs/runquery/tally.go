@@ -51,7 +51,10 @@ type Count struct {
 
 // Add adds the runs of other to c.
 func (c *Count) Add(other Count) {
-	c.Runs, c.Timed, c.Seconds, c.Longest = c.Runs+other.Runs, c.Timed+other.Timed, c.Seconds+other.Seconds, max(c.Longest, other.Longest)
+	c.Runs += other.Runs
+	c.Timed += other.Timed
+	c.Seconds += other.Seconds
+	c.Longest = max(c.Longest, other.Longest)
 }
 
 type finishedRunsTally struct {
@@ -106,7 +109,8 @@ func (q *Queue) UpdateTally(ctx context.Context) error {
 		if err != nil || len(counts) == 0 {
 			break
 		}
-		t.Until, t.Counts = until, compactCounts(append(t.Counts, counts...), now)
+		t.Until = until
+		t.Counts = compactCounts(append(t.Counts, counts...), now)
 		isReplaced, err = q.replaceTally(ctx, &t)
 	}
 	return err
@@ -214,7 +218,8 @@ func (q *Queue) ReadFinished(ctx context.Context, now time.Time, maxRuns int) (f
 		return f, err
 	}
 	if after != 0 {
-		f.GapFrom, f.GapUntil = document.Time(t.Until), document.Time(after)
+		f.GapFrom = document.Time(t.Until)
+		f.GapUntil = document.Time(after)
 	}
 	latest, err := q.countFinished(ctx, cmp.Or(after, t.Until), end)
 	f.Counts = compactCounts(append(t.Counts, latest...), now)

@@ -81,7 +81,8 @@ func dueIndexHint(definitions []string, ids IDRange) any {
 // skips the execution. Otherwise it is returned, so that the caller can postpone due_at and spare later
 // scans. Any conditions restrict due_at further.
 func DueQuery(now float64, definitions []string, dueRange DueRange, conditions ...bson.E) Query {
-	bounds, order := append(bson.D{e("$lte", now)}, conditions...), 1
+	bounds := append(bson.D{e("$lte", now)}, conditions...)
+	order := 1
 	if from := max(dueRange.From, dueRange.Floor); from > 0 {
 		bounds = append(bounds, e("$gte", from))
 	}
@@ -162,7 +163,8 @@ func (r *Rules) ClaimUpdate(now float64, claim ClaimParams, token string, size L
 //   - $$head: the ID of the first pending entry.
 //   - $$tried: whether that entry has been attempted before.
 func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.D {
-	round, head := and(isSubdocumentExpr("$lease.round"), not(leaseStillHasTokenExpr)), any("$$head")
+	round := and(isSubdocumentExpr("$lease.round"), not(leaseStillHasTokenExpr))
+	head := any("$$head")
 	// A crash is counted against the entry in lease.head, normally the first pending entry. But if the previous relay ran out of time,
 	// this relay starts with the entries that were left over (lease.round), which may not include the first pending entry. Store a
 	// placeholder that matches no entry, so that a crash is not blamed on an entry that was not being delivered.
@@ -198,7 +200,8 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 // recomputed due_at.
 func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, size LeaseSize) bson.A {
 	tried := and(attemptsBelongToEntryExpr("$$head"), isValidCountExpr("$lease.attempts"))
-	pending, due := compare(ifNull("$due_at", nil), "$ne", nil), compare("$due_at", "$lte", now)
+	pending := compare(ifNull("$due_at", nil), "$ne", nil)
+	due := compare("$due_at", "$lte", now)
 	last := recomputeStuckAtStage
 	if size != FullLease {
 		last = dropOptionalLeaseFieldsStage(size)
@@ -219,7 +222,8 @@ func (r *Rules) nextEntryToDeliverIDExpr() any {
 	// The priority is spawns (requests for child executions), then events, then timers. The expression is
 	// built from the lowest priority up: each iteration overrides the result so far if its kind is pending.
 	for _, kind := range SequencedKinds {
-		if path := "$" + kind.Field(); r.Relayed.Has(kind) {
+		path := "$" + kind.Field()
+		if r.Relayed.Has(kind) {
 			conditions := bson.A{op("$isArray", path), compare(path, "$ne", bson.A{})}
 			if r.timersBackOffApartFromEvents {
 				conditions = append(conditions, not(isSubdocumentExpr(failedEventRetryStatePath)))

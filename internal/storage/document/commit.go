@@ -81,7 +81,8 @@ type AckedTimer struct {
 func (c *Contents) EarliestTimer() (at float64, ok bool) {
 	for _, t := range c.Timers {
 		if !t.Cancel && (!ok || t.At < at) {
-			at, ok = t.At, true
+			at = t.At
+			ok = true
 		}
 	}
 	return at, ok
@@ -168,7 +169,9 @@ func (c *Commit) Count(kind Kind) int64 {
 // SetSeqs sets the first sequence number of the commit's events and of its spawns. rangeLast holds the end of the SeqRange from
 // which each number was taken, or 0 if ranges are not used.
 func (c *Commit) SetSeqs(first, rangeLast [2]int64) {
-	c.FirstSeq, c.rangeLast, c.rangeHasChanged = first, rangeLast, false
+	c.FirstSeq = first
+	c.rangeLast = rangeLast
+	c.rangeHasChanged = false
 }
 
 // LastSeq returns the sequence number of the commit's last event or spawn, or 0 if it adds none of that kind.

@@ -77,14 +77,17 @@ func (r *Rules) endBackoffOfRemovedEntryStage() bson.D {
 // BuryMalformed returns the update that moves a malformed entry to the dead letters. The entry is matched by
 // value, so the update is idempotent.
 func BuryMalformed(entry MalformedEntry, cause string, now float64) bson.A {
-	field, path := entry.Kind.Field(), "$"+entry.Kind.Field()
+	field := entry.Kind.Field()
+	path := "$" + entry.Kind.Field()
 	letter := bson.D{e("kind", entry.Kind.Name()), e("field", entry.Field), e("damaged", true), e("cause", literal(cause)), e("attempts", 0), e("at", now)}
 	var letters, rest any
 	switch {
 	case entry.WholeField:
-		valid, empty := hasType(path, "array"), any(bson.A{})
+		valid := hasType(path, "array")
+		empty := any(bson.A{})
 		if entry.Kind == Timers {
-			valid, empty = hasType(path, "object"), literal(bson.D{})
+			valid = hasType(path, "object")
+			empty = literal(bson.D{})
 		}
 		letters = cond(not(valid), bson.A{append(letter, e("value", path))}, bson.A{})
 		rest = cond(not(valid), empty, path)

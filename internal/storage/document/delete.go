@@ -40,7 +40,8 @@ func (r *Rules) FinishedQuery(before, now float64, after bson.Raw, limit int) Qu
 	isExecution := e("_id", bson.D{stringTypeCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution, notPausedFilter}
 	if after != nil {
-		at, id := after.Lookup("finished_at"), after.Lookup("_id")
+		at := after.Lookup("finished_at")
+		id := after.Lookup("_id")
 		filter = bson.D{isExecution, notPausedFilter, e("$or", bson.A{
 			bson.D{e("finished_at", at), e("_id", op("$gt", id))},
 			bson.D{e("finished_at", bson.D{e("$gt", at), e("$lt", before)})},
@@ -72,7 +73,8 @@ func SnapshotStringQuery(ids []string, name string, size int) Query {
 func SnapshotStringExpr(name string, size int) bson.D {
 	// One damaged snapshot must not fail the whole query. That rules out $regexFind, which fails on invalid UTF-8. $substrBytes fails
 	// only if the substring splits a character, which cannot happen here because both of its ends are at quotation marks.
-	prefix, text := `"`+name+`":"`, cond(hasType("$data", "string"), "$data", "")
+	prefix := `"` + name + `":"`
+	text := cond(hasType("$data", "string"), "$data", "")
 	plus := func(n int) bson.D { return op("$add", bson.A{"$$at", n}) }
 	hasSize := compare(op("$indexOfBytes", bson.A{text, `"`, plus(len(prefix))}), "$eq", plus(len(prefix)+size))
 	member := cond(and(compare("$$at", "$gte", 0), hasSize), op("$substrBytes", bson.A{text, "$$at", len(prefix) + size}), "")
@@ -82,7 +84,8 @@ func SnapshotStringExpr(name string, size int) bson.D {
 // SnapshotArrayExpr returns an expression for the JSON text of the first array with the given name in the snapshot, or "" if there
 // is none. The text ends at the first "]", so the array's elements must not contain that character.
 func SnapshotArrayExpr(name string) bson.D {
-	prefix, text := `"`+name+`":`, cond(hasType("$data", "string"), "$data", "")
+	prefix := `"` + name + `":`
+	text := cond(hasType("$data", "string"), "$data", "")
 	start := op("$add", bson.A{"$$at", len(prefix)})
 	size := op("$subtract", bson.A{op("$indexOfBytes", bson.A{text, "]", start}), start})
 	array := op("$substrBytes", bson.A{text, start, op("$max", bson.A{0, op("$add", bson.A{size, 1})})})

@@ -97,7 +97,8 @@ func NextDueQuery(after float64, definitions []string, ids IDRange) Query {
 //   - running: leased executions with a long-running attempt
 //   - oldest: the earliest due time of any claimable execution
 func (r *Rules) CountPending(now float64) mongo.Pipeline {
-	held, pending := compare(activeLeaseEndExpr(now), "$ne", nil), compare("$since", "$ne", nil)
+	held := compare(activeLeaseEndExpr(now), "$ne", nil)
+	pending := compare("$since", "$ne", nil)
 	due := and(compare("$due_at", "$lte", now), pending, compare("$since", "$lte", now), not("$held"), not("$paused"))
 	count := func(when any) bson.D { return op("$sum", cond(when, 1, 0)) }
 	return mongo.Pipeline{

@@ -22,7 +22,10 @@ func (k Key) SizeInUpdate() int {
 }
 
 func timerSizeInUpdate(name string) int {
-	const copiesOfName, fixedBytes = 8, 512
+	const (
+		copiesOfName = 8
+		fixedBytes   = 512
+	)
 	return copiesOfName*len(name) + fixedBytes
 }
 
@@ -64,7 +67,8 @@ func (s *EntrySet) Add(id string, keys []Key, observed Observed) {
 		s.indexByID = map[string]int{}
 	}
 	s.indexByID[id] = len(s.executionIDs)
-	s.executionIDs, s.executions = append(s.executionIDs, id), append(s.executions, &executionEntries{keys, observed})
+	s.executionIDs = append(s.executionIDs, id)
+	s.executions = append(s.executions, &executionEntries{keys, observed})
 }
 
 // IDs returns the IDs of the executions in the set.
@@ -124,7 +128,8 @@ func (s *EntrySet) entriesExpr(kind Kind, appendElement func(dst []byte, index s
 			n := 0
 			for _, k := range x.keys {
 				if k.Kind == kind {
-					dst, n = appendElement(dst, rawbson.ArrayKey(n), k), n+1
+					dst = appendElement(dst, rawbson.ArrayKey(n), k)
+					n++
 				}
 			}
 			return dst

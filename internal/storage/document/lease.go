@@ -51,7 +51,10 @@ func readLease(lease bson.RawValue) (l Lease) {
 	attempts, _ := rawbson.WholeNumber(rawbson.Field(lease, "attempts"))
 	deaths, crashed := rawbson.WholeNumber(rawbson.Field(lease, "deaths"))
 	excused, _ := rawbson.WholeNumber(rawbson.Field(lease, "excused"))
-	l.Attempts, l.Crashes, l.Crashed, l.Excused = int(attempts), int(deaths), crashed, int(max(excused, 0))
+	l.Attempts = int(attempts)
+	l.Crashes = int(deaths)
+	l.Crashed = crashed
+	l.Excused = int(max(excused, 0))
 	postponed, _ := rawbson.WholeNumber(rawbson.Field(lease, "postponed"))
 	l.Postponed = int(max(postponed, 0))
 	l.Queued, _ = rawbson.Field(lease, "queued").BooleanOK()

@@ -49,9 +49,11 @@ const fallbackBackoffSeconds = 5
 // the error text, so the lease never grows. Pass acked as true if any entry was acked under this lease. The
 // attempt count then restarts, because it may belong to an entry that is now gone.
 func CompactRetryLease(now, until float64, acked bool) bson.D {
-	attempts, since := any("$lease.attempts"), any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
+	attempts := any("$lease.attempts")
+	since := any(op("$min", bson.A{timeOrNullExpr("$lease.since"), now}))
 	if acked {
-		attempts, since = 1, now
+		attempts = 1
+		since = now
 	}
 	return cond(or(acked, isValidCountExpr("$lease.attempts")),
 		bson.D{e("until", until), e("attempts", attempts), e("since", since)},

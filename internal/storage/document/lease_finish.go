@@ -38,7 +38,8 @@ func (r *Rules) FinishLease(acked *EntrySet, lease any, now float64, keepPositio
 	var stages bson.A
 	var last bson.D
 	if set := removeAckedEntries(acked); len(set) > 0 {
-		stages, last = bson.A{op("$set", set)}, slices.Clone(removeDeadLetterFieldsIfEmpty)
+		stages = bson.A{op("$set", set)}
+		last = slices.Clone(removeDeadLetterFieldsIfEmpty)
 	}
 	if r.timersBackOffApartFromEvents { // the new lease depends on which entries are still pending, so compute it in later pipeline stages
 		stages = append(stages, r.stagesToRecordDeliveryOutcome(lease, now)...)
@@ -133,7 +134,8 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 		// If a handler has acked a timer and set it again for the same time, the timers field looks unchanged, and the update would
 		// delete the new timer. So require that no timer was acked under this lease.
 		if entries.has(Timers) {
-			filter, set = append(filter, e(ackedTimersField, nil)), append(set, e("timers", bson.D{}))
+			filter = append(filter, e(ackedTimersField, nil))
+			set = append(set, e("timers", bson.D{}))
 		} else {
 			filter = append(filter, e("timers", bson.D{}))
 		}

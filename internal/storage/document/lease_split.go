@@ -156,7 +156,8 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 	if lease.Type != bson.TypeEmbeddedDocument {
 		return r.ReadPending(doc, now)
 	}
-	timer, passed := rawbson.Field(lease, "timer"), rawbson.Field(lease, "passed")
+	timer := rawbson.Field(lease, "timer")
+	passed := rawbson.Field(lease, "passed")
 	claimed, _ := doc.Lookup("claimed").BooleanOK()
 	switch {
 	case !claimed:
@@ -167,11 +168,15 @@ func (r *Rules) ReadWork(doc bson.Raw, now float64) Work {
 		// longer blocked, and must be delivered before the next timer.
 		w := r.OnlyTimers().ReadPending(doc, now)
 		passed := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
-		w.Timers, w.More, w.Split, w.Passed = w.Timers[:min(len(w.Timers), 1)], true, true, &passed
+		w.Timers = w.Timers[:min(len(w.Timers), 1)]
+		w.More = true
+		w.Split = true
+		w.Passed = &passed
 		return w
 	case timer.Type == bson.TypeEmbeddedDocument:
 		w := r.copyWithOnlyEntryKinds(true, false).ReadPending(doc, now)
-		w.More, w.Split = true, true
+		w.More = true
+		w.Split = true
 		return w
 	}
 	return r.readUndeliveredFromPreviousLease(doc, now, rawbson.Field(lease, "round"))

@@ -40,7 +40,9 @@ func leaseEntryLimitExpr(now float64) bson.D {
 // undelivered lists the entries that the relay did not reach, and must not be empty.
 func YieldedLease(now float64, deliveredCount int, undelivered []Key) bson.D {
 	lease := op("until", now)
-	if first, last := undelivered[0], undelivered[len(undelivered)-1]; first.Kind == Outbox && last.Kind == Outbox {
+	first := undelivered[0]
+	last := undelivered[len(undelivered)-1]
+	if first.Kind == Outbox && last.Kind == Outbox {
 		lease = append(lease, e("carry", int32(min(2*deliveredCount, MaxLeaseEntries))))
 	} else {
 		lease = append(lease, e("round", lastSeqOrFireTimeByKind(undelivered)))

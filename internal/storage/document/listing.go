@@ -26,7 +26,8 @@ type Listing struct {
 func (l Listing) Query(after string, limit int) Query {
 	q := Query{Filter: l.pageFilter(after), Fields: RowFields, Sort: ascendingSort("_id"), Limit: limit}
 	if l.Paused {
-		q.Filter, q.Hint = append(q.Filter, e("due_at", op("$exists", true)), pausedFilter), ascendingSort("due_at")
+		q.Filter = append(q.Filter, e("due_at", op("$exists", true)), pausedFilter)
+		q.Hint = ascendingSort("due_at")
 	}
 	return q
 }

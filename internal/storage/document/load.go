@@ -56,9 +56,13 @@ func loadProjectionWith(processed bson.D) bson.D {
 // LoadQuery returns a query for the LoadFields of several executions. In each result, the processed field holds only the event IDs
 // that were requested for that execution. One list for all would make the results larger, because executions often share event IDs.
 func LoadQuery(eventIDsByExecution map[string][]string) Query {
-	ids, eventIDs, hasEvents := make([]string, 0, len(eventIDsByExecution)), bson.A{}, false
+	ids := make([]string, 0, len(eventIDsByExecution))
+	eventIDs := bson.A{}
+	hasEvents := false
 	for id, own := range eventIDsByExecution {
-		ids, eventIDs, hasEvents = append(ids, id), append(eventIDs, append([]string{}, own...)), hasEvents || len(own) > 0
+		ids = append(ids, id)
+		eventIDs = append(eventIDs, append([]string{}, own...))
+		hasEvents = hasEvents || len(own) > 0
 	}
 	q := Query{Filter: AnyID(ids), Fields: encodedLoadProjection, Hint: OnlyID}
 	if hasEvents {
@@ -85,11 +89,14 @@ func HandledFilter(id, eventID string) bson.D { return append(ByID(id), e("proce
 func (r *Reader) KnownState(version int64) KnownState {
 	k := KnownState{Version: version, CommitID: readCommitIDForVersion(r.Field("commits"), version), Labels: r.labelsOrUnknown(), TraceNext: AbsentTrace}
 	if k.CommitID.IsForVersion(version) {
-		k.Stored, k.StoredIsCurrent, k.HasFinishedAt = r.Promoted(), true, r.Field("finished_at").Type != 0
+		k.Stored = r.Promoted()
+		k.StoredIsCurrent = true
+		k.HasFinishedAt = r.Field("finished_at").Type != 0
 	}
 	if next := r.Field("trace_next"); !rawbson.IsMissing(next) {
 		n, ok := rawbson.WholeNumber(next)
-		switch k.TraceNext = n; {
+		k.TraceNext = n
+		switch {
 		case !ok:
 			r.SetDamage("trace_next", "is "+next.Type.String()+", not a whole number")
 		case n < 0:
@@ -99,7 +106,8 @@ func (r *Reader) KnownState(version int64) KnownState {
 	high := r.Field("seq_hi")
 	for _, kind := range SequencedKinds {
 		k.SeqHigh[kind], _ = rawbson.WholeNumber(rawbson.Field(high, kind.Name()))
-		if k.SeqRanges[kind] = readRange(r.ID, kind, version, high); !k.StoredIsCurrent { // another library made the last commit
+		k.SeqRanges[kind] = readRange(r.ID, kind, version, high)
+		if !k.StoredIsCurrent { // another library made the last commit
 			k.SeqRanges[kind].Interrupted = true
 		}
 	}

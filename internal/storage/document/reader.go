@@ -61,7 +61,9 @@ func (r *Reader) Field(name string) bson.RawValue {
 	}
 	start := firstFieldOffset
 	for _, end := range r.fieldEnds[:r.numFields] {
-		if e, n := r.doc[start:end], 1+len(name); len(e) > n && e[n] == 0 && string(e[1:n]) == name {
+		e := r.doc[start:end]
+		nameEnd := 1 + len(name)
+		if len(e) > nameEnd && e[nameEnd] == 0 && string(e[1:nameEnd]) == name {
 			return bson.RawElement(e).Value()
 		}
 		start = end
@@ -79,7 +81,8 @@ func (r *Reader) findFieldEnds() {
 	for e := range rawbson.Elements(r.doc) {
 		end += int32(len(e))
 		r.fieldEnds[r.numFields] = end
-		if r.numFields++; r.numFields == len(r.fieldEnds) {
+		r.numFields++
+		if r.numFields == len(r.fieldEnds) {
 			return
 		}
 	}

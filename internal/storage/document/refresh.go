@@ -63,14 +63,16 @@ func (c *Commit) Refresh(doc bson.Raw) (leaseLost, needsNewSeqs bool) {
 // RefreshTraceIndex positions the commit's trace step after the last step that doc stores.
 func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 	if next, ok := rawbson.WholeNumber(doc.Lookup("trace_next")); ok && next >= 0 {
-		c.TraceIndex, c.docHasTraceStepCounter = next, true
+		c.TraceIndex = next
+		c.docHasTraceStepCounter = true
 		return
 	}
 	last, ok := rawbson.WholeNumber(doc.Lookup("last_index"))
 	if !ok {
 		last = -1
 	}
-	c.TraceIndex, c.docHasTraceStepCounter = last+1, false
+	c.TraceIndex = last + 1
+	c.docHasTraceStepCounter = false
 }
 
 // RefreshAckedTimers limits the commit's acks to timers whose stored time is unchanged. A timer that has been

@@ -99,7 +99,8 @@ func ReadAllEntries(doc bson.Raw) (w Work) {
 			return tooHigh
 		})
 	}
-	w.Outbox, w.Spawns = values(Outbox), values(Spawns)
+	w.Outbox = values(Outbox)
+	w.Spawns = values(Spawns)
 	r := Read("", doc)
 	w.Timers = r.Timers()
 	timers, ok := doc.Lookup("timers").DocumentOK()

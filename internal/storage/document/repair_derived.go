@@ -77,7 +77,8 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 	isOwnCommit := SlotOf(doc, version).IsForVersion(version)
 	row := Row{Promoted: Read("", doc).Promoted()}
 	text, hasRow := doc.Lookup("data").StringValueOK()
-	if hasRow = hasRow && SnapshotDamage(doc) == nil; hasRow {
+	hasRow = hasRow && SnapshotDamage(doc) == nil
+	if hasRow {
 		definition := row.DefinitionID
 		row, _ = RowOf([]byte(text))
 		row.DefinitionID = cmp.Or(row.DefinitionID, definition)
@@ -85,21 +86,25 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 	// If status is missing and the snapshot is unreadable, the fix stores an empty status, and must then also remove finished_at. The
 	// Purge of an earlier release checks only that a status exists, so it would delete an execution that may still be running.
 	mayBeStale := !isOwnCommit && (hasRow || rawbson.IsMissing(doc.Lookup("status")))
-	set, lostText := bson.D{}, false
+	set := bson.D{}
+	lostText := false
 	for _, field := range r.copyFieldsFromSnapshot(row, now) {
 		if stored := doc.Lookup(field.Key); isDamagedHeaderField(field.Key, stored) || mayBeStale && r.isStaleHeaderField(field.Key, stored, row) {
-			set, fix.Fields = append(set, field), append(fix.Fields, field.Key)
+			set = append(set, field)
+			fix.Fields = append(fix.Fields, field.Key)
 			lostText = lostText || !hasRow && !isTimeField(field.Key)
 		}
 	}
-	fix.Conditions, fix.Update = unchangedCondition(doc, fix.Fields...), bson.A{op("$set", set)}
+	fix.Conditions = unchangedCondition(doc, fix.Fields...)
+	fix.Update = bson.A{op("$set", set)}
 	if !isOwnCommit || lostText {
 		fix.Conditions = unchangedCondition(doc, "version", "commits")
 	}
 	// The snapshot could not be read here, so the fix cannot restore the damaged field's real value. Remove the commit ID, so that
 	// Load takes the header from the snapshot instead of from these copies. The next commit then rewrites them.
 	if isOwnCommit && lostText {
-		fix.Fields, fix.Update = append(fix.Fields, "commits"), append(fix.Update, op("$unset", "commits."+SlotKey(version)))
+		fix.Fields = append(fix.Fields, "commits")
+		fix.Update = append(fix.Update, op("$unset", "commits."+SlotKey(version)))
 	}
 	return fix
 }
@@ -153,7 +158,8 @@ func (r *Rules) scheduleFix(doc bson.Raw, now float64) Fix {
 
 // deadAtFix returns the fix of dead_at, which must be a time if there are dead letters, and otherwise absent.
 func deadAtFix(doc bson.Raw, now float64) Fix {
-	hasDead, deadAt := len(Read("", doc).Values("dead")) > 0, doc.Lookup("dead_at")
+	hasDead := len(Read("", doc).Values("dead")) > 0
+	deadAt := doc.Lookup("dead_at")
 	if hasDead && isTime(deadAt) || !hasDead && deadAt.Type == 0 {
 		return Fix{}
 	}

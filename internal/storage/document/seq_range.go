@@ -49,7 +49,8 @@ func readRange(id string, kind Kind, version int64, seqHigh bson.RawValue) SeqRa
 // rangeAfter returns the range of a kind once the commit has been applied. A commit that takes no numbers of that kind
 // keeps the range, and updates its checksum.
 func (c *Commit) rangeAfter(kind Kind) SeqRange {
-	base, last := c.Base.SeqRanges[kind], c.rangeLast[kind]
+	base := c.Base.SeqRanges[kind]
+	last := c.rangeLast[kind]
 	if c.Count(kind) == 0 {
 		last = base.Last
 	}
@@ -86,7 +87,8 @@ func (c *Commit) appendRangesUnchangedConditions(dst []byte) []byte {
 
 // refreshRange rereads a range from doc, and records whether the commit relied on a range that has changed.
 func (c *Commit) refreshRange(doc bson.Raw, kind Kind) {
-	before, stored := c.Base.SeqRanges[kind], readRange(c.ID, kind, c.OldVersion, doc.Lookup("seq_hi"))
+	before := c.Base.SeqRanges[kind]
+	stored := readRange(c.ID, kind, c.OldVersion, doc.Lookup("seq_hi"))
 	c.Base.SeqRanges[kind] = stored
 	// Ask for new numbers only if the stored checksum has changed. An earlier attempt of this commit may still be in flight with the
 	// old numbers, and only a changed checksum guarantees that its filter cannot match.

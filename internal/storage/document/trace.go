@@ -12,12 +12,16 @@ var TraceOnly = op("trace", 1)
 // AppendStep returns the update that appends a step to an execution's trace. If the step has no "index"
 // field, the server fills in its position, which saves a read. A trace that is not an array is left as is.
 func (r *Rules) AppendStep(step bson.Raw, now float64) bson.A {
-	numbered, after := any(addPositionToTraceStepExpr(step)), any(incrementedTraceIndexExpr)
+	numbered := any(addPositionToTraceStepExpr(step))
+	after := any(incrementedTraceIndexExpr)
 	times := any(r.addTraceTimeExpr(step, "$trace_next", now))
 	if given, err := step.LookupErr("index"); err == nil {
-		numbered, after, times = literal(step), "$trace_next", "$"+traceTimesField
+		numbered = literal(step)
+		after = "$trace_next"
+		times = "$" + traceTimesField
 		if n, ok := rawbson.WholeNumber(given); ok {
-			after, times = op("$max", bson.A{"$trace_next", n + 1}), r.addTraceTimeExpr(step, n, now)
+			after = op("$max", bson.A{"$trace_next", n + 1})
+			times = r.addTraceTimeExpr(step, n, now)
 		}
 	}
 	set := func(field string, value any) bson.D {

@@ -90,7 +90,8 @@ func (c *Commit) appendSnapshot(dst []byte) []byte {
 // skips the fields that are known to be unchanged.
 func (c *Commit) appendChangedSummaryFields(dst []byte) []byte {
 	all := !c.Base.StoredIsCurrent
-	old, cur := c.Base.Stored, c.Promoted
+	old := c.Base.Stored
+	cur := c.Promoted
 	if all || old.DefinitionID != cur.DefinitionID {
 		dst = bsoncore.AppendStringElement(dst, "definition_id", cur.DefinitionID)
 	}

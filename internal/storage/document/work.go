@@ -119,7 +119,9 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 		w.Malformed = append(w.Malformed, MalformedEntry{Damage: damage, Kind: Timers, WholeField: true})
 		return
 	}
-	read, malformed, stored := Read("", nil), "", 0
+	read := Read("", nil)
+	malformed := ""
+	stored := 0
 	for e := range rawbson.Elements(armed) {
 		stored++
 		switch at, ok := read.readTimerTime(e.Key(), e.Value()); {
@@ -135,10 +137,12 @@ func (w *Work) readDueTimers(timers bson.RawValue, now float64) {
 	slices.SortFunc(w.Timers, func(a, b StoredTimer) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Field, b.Field)) })
 	w.Timers = w.Timers[:min(len(w.Timers), MaxLeaseEntries)]
 	if len(w.Timers) > 0 && len(armed) <= MaxFastPathTimerBytes {
-		w.Observed.Timers, w.AllTimersDue = slices.Clone(armed), len(w.Timers) == stored
+		w.Observed.Timers = slices.Clone(armed)
+		w.AllTimersDue = len(w.Timers) == stored
 	}
 	// Keep only as many timers as one MongoDB command can ack.
 	if batches := mongox.SplitBatches(w.Timers, func(t StoredTimer) int { return timerSizeInUpdate(t.Field) }); len(batches) > 1 {
-		w.Timers, w.More = batches[0], true
+		w.Timers = batches[0]
+		w.More = true
 	}
 }

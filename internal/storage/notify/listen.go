@@ -39,7 +39,8 @@ func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify fun
 	e := &subscriber{onNotify}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.subscribers[e] = true; len(n.subscribers) == 1 {
+	n.subscribers[e] = true
+	if len(n.subscribers) == 1 {
 		n.listening.Store(false)
 		n.stopListening = n.startListening()
 	}
@@ -64,7 +65,8 @@ func (n *Notifier) startListening() (stop func(grace time.Duration)) {
 func (n *Notifier) unsubscribe(sub *subscriber, grace time.Duration) {
 	n.mu.Lock()
 	stop := func(time.Duration) {}
-	if delete(n.subscribers, sub); len(n.subscribers) == 0 {
+	delete(n.subscribers, sub)
+	if len(n.subscribers) == 0 {
 		stop = n.stopListening
 	}
 	n.mu.Unlock()

@@ -143,7 +143,8 @@ func (n *Notifier) notifyLocked(due float64) {
 		return
 	}
 	throttle, stopThrottle := context.WithCancel(context.Background())
-	n.cancelPausesBetweenSends, n.sendLoopDone = stopThrottle, make(chan struct{})
+	n.cancelPausesBetweenSends = stopThrottle
+	n.sendLoopDone = make(chan struct{})
 	go n.sendLoop(throttle)
 }
 
@@ -166,8 +167,10 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 func (n *Notifier) takeUnsent() (due float64, calls int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	due, calls = n.unsentDueTime, n.unsentCalls
-	n.unsentDueTime, n.unsentCalls = neverDue, 0
+	due = n.unsentDueTime
+	calls = n.unsentCalls
+	n.unsentDueTime = neverDue
+	n.unsentCalls = 0
 	return due, calls
 }
 
@@ -188,7 +191,8 @@ func (n *Notifier) shouldSendLoopContinue() bool {
 // database was copied document by document, which loses the cap, and further notifications would then grow the collection forever.
 // To save commands, most calls return false without checking.
 func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
-	if n.sentCount++; n.sentCount%sendsPerCollectionSizeCheck != 1 {
+	n.sentCount++
+	if n.sentCount%sendsPerCollectionSizeCheck != 1 {
 		return false
 	}
 	count, err := n.coll.EstimatedDocumentCount(ctx)
@@ -202,7 +206,8 @@ func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 func (n *Notifier) pauseSending() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.sendPausedUntil, n.unsentDueTime = time.Now().Add(pauseAfterRejectedSend), neverDue
+	n.sendPausedUntil = time.Now().Add(pauseAfterRejectedSend)
+	n.unsentDueTime = neverDue
 }
 
 // insertNotification inserts a notification only if the collection already contains one. A plain insert would
@@ -228,7 +233,8 @@ func (n *Notifier) insertNotification(ctx context.Context, due float64, quiet ti
 // Flush waits until all pending notifications have been sent, or ctx is done.
 func (n *Notifier) Flush(ctx context.Context) error {
 	n.mu.Lock()
-	stopThrottle, sendDone := n.cancelPausesBetweenSends, n.sendLoopDone
+	stopThrottle := n.cancelPausesBetweenSends
+	sendDone := n.sendLoopDone
 	n.mu.Unlock()
 	if sendDone == nil {
 		return nil

@@ -46,7 +46,8 @@ func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (rele
 	return func() {
 		listenersByClient.Lock()
 		defer listenersByClient.Unlock()
-		if listenersByClient.count[client]--; listenersByClient.count[client] == 0 {
+		listenersByClient.count[client]--
+		if listenersByClient.count[client] == 0 {
 			delete(listenersByClient.count, client)
 		}
 	}, nil

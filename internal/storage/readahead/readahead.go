@@ -74,7 +74,8 @@ func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions [
 	var err error
 	if len(r.ties.ids) >= page.Limit || r.ties.numIDsToReadAhead() >= minPages*page.Limit {
 		queries := document.TiedQueries{Now: now, DueAt: r.ties.dueAt, Definitions: definitions, Page: page}
-		if docs, err = r.ties.readPage(ctx, find, queries); len(docs) < page.Limit {
+		docs, err = r.ties.readPage(ctx, find, queries)
+		if len(docs) < page.Limit {
 			r.ties = ties{} // these executions have run out, or another claimer is taking them
 		}
 	}
@@ -142,7 +143,8 @@ func (t *ties) record(docs []bson.Raw, now float64) {
 			}
 			*t = ties{dueAt: dueAt, firstReadAt: now, since: now}
 		}
-		t.count, t.idBytes = t.count+1, t.idBytes+len(doc.Lookup("_id").Value)
+		t.count++
+		t.idBytes += len(doc.Lookup("_id").Value)
 	}
 }
 

@@ -106,7 +106,8 @@ func ParseSelectSource(name string, isPending map[string]bool) (selectCall, sign
 		return "", ""
 	}
 	for end := len(name); end > 0; {
-		if end = strings.LastIndex(name[:end], selectSourceInfix); end > 0 && isPending[name[:end]] {
+		end = strings.LastIndex(name[:end], selectSourceInfix)
+		if end > 0 && isPending[name[:end]] {
 			return name[:end], name[end+len(selectSourceInfix):]
 		}
 	}

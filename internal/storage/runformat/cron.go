@@ -89,7 +89,8 @@ func (s *State) CurrentCron(status string) CronState {
 	for _, signal := range s.Signals {
 		isCancelled = isCancelled && (!signal.Starts || !signal.AfterCancel) // a later SignalWithStart restarts a cancelled run
 		if spec, ok := ParseCronEdit(signal); ok && !isCancelled && spec != state.CronSpec {
-			state.CronSpec, state.Next = spec, time.Time{}
+			state.CronSpec = spec
+			state.Next = time.Time{}
 		}
 	}
 	return state

@@ -15,7 +15,8 @@ const (
 )
 
 func (st *activeRunner[T]) claimLoop(ctx context.Context) {
-	interval, next := minPollInterval, time.Now()
+	interval := minPollInterval
+	next := time.Now()
 	var lastClaim time.Time
 	var backoff mongox.Backoff
 	poll := time.NewTimer(0)
@@ -41,7 +42,8 @@ func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 		// Wake, so that frequent Wake calls cannot starve the other work.
 		polled := st.tryBeginScheduledPoll(next)
 		claimed, err := st.claimWhileWorkIsDue(ctx, d, polled)
-		if pause := backoff.Delay(err, 0); err != nil {
+		pause := backoff.Delay(err, 0)
+		if err != nil {
 			st.cfg.Logger.Warn("mongostore: failed to claim due work", "error", err)
 			wait.For(ctx, pause) // ignores Wake, or each commit would cause another claim on an overloaded server
 		}
@@ -50,7 +52,8 @@ func (st *activeRunner[T]) claimLoop(ctx context.Context) {
 			interval = min(2*interval, st.cfg.PollEvery)
 			next = time.Now().Add(st.delayAfterEmptyPoll(ctx, interval, err))
 		case polled || claimed > 0 && soon.Before(next):
-			interval, next = min(minPollInterval, st.cfg.PollEvery), soon
+			interval = min(minPollInterval, st.cfg.PollEvery)
+			next = soon
 		}
 		next = st.schedulePoll(next)
 		poll.Reset(time.Until(next))
@@ -93,7 +96,8 @@ func (st *activeRunner[T]) claimWhileWorkIsDue(ctx context.Context, d Demand, is
 	for {
 		n, more, err := st.claimAndEnqueue(d)
 		st.setCaughtUp(err == nil && !more)
-		if claimed += n; err != nil || !more {
+		claimed += n
+		if err != nil || !more {
 			return claimed, err
 		}
 		if d, more = st.awaitWorkerCapacity(ctx); !more {
@@ -116,7 +120,8 @@ func (st *activeRunner[T]) claimUntilIdle(ctx context.Context) error {
 		default:
 		}
 		busy := st.numHeldLeases() > 0
-		d.IsDrain, d.Exhaustive = true, !busy
+		d.IsDrain = true
+		d.Exhaustive = !busy
 		switch n, more, err := st.claimAndEnqueue(d); {
 		case err != nil:
 			return err
@@ -139,7 +144,8 @@ func (st *activeRunner[T]) claimAndEnqueue(d Demand) (claimed int, more bool, er
 	unnotifiedDueAt := st.popDueTimeToNotifyPeersOf(sent)
 	leases, more, err := st.source.ClaimLeases(st.inFlightWriteCtx, d)
 	st.enqueueClaim(leases, d, sent)
-	if more = more || d.FirstAttempts; more && !unnotifiedDueAt.IsZero() {
+	more = more || d.FirstAttempts
+	if more && !unnotifiedDueAt.IsZero() {
 		st.NotifyIfDelayed(unnotifiedDueAt)
 	}
 	return len(leases), more, err
@@ -154,7 +160,8 @@ func (st *activeRunner[T]) awaitWorkerCapacity(ctx context.Context) (d Demand, o
 		st.mu.Lock()
 		d = st.policy.computeAmountToClaim(time.Now())
 		st.mu.Unlock()
-		if d.Reserve = st.reserveForClaim; d.Limit > 0 {
+		d.Reserve = st.reserveForClaim
+		if d.Limit > 0 {
 			return d, true
 		}
 		st.setCaughtUp(false)

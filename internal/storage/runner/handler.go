@@ -135,7 +135,8 @@ func CallHandler(logger *slog.Logger, id string, handler func() error) (err erro
 		}()
 		if err = handler(); err != nil {
 			_ = err.Error() // call the error's methods now, while a panic in them can still be recovered
-			_, _ = errors.Is(err, context.Canceled), IsPermanent(err)
+			_ = errors.Is(err, context.Canceled)
+			_ = IsPermanent(err)
 		}
 		returned = true
 	}()

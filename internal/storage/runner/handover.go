@@ -27,7 +27,8 @@ type Reservation[T comparable] struct {
 func (r *Runner[T]) Reserve() *Reservation[T] {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	st, now := r.active, time.Now()
+	st := r.active
+	now := time.Now()
 	if st == nil || st.callerCtx.Err() != nil || !st.policy.tryReserveForWrite(now) {
 		return nil
 	}
@@ -90,7 +91,8 @@ func (p *schedulingPolicy[T]) tryReserveForWrite(now time.Time) bool {
 	if isWorkWaiting || len(p.running)+r.forWrites+r.forClaim >= p.workerCount || p.crashSuspects.isPausedToIsolateCrashSuspect(now) {
 		return false
 	}
-	r.forWrites, r.lastReservedAt = r.forWrites+1, now
+	r.forWrites++
+	r.lastReservedAt = now
 	return true
 }
 

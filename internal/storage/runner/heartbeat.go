@@ -88,7 +88,8 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 		h := st.heldLeases[l]
 		// After a failure, this renewal may go to a former primary that never replies. Time out early enough to try again
 		// before the job is cancelled.
-		if h.renewAt = now.Add(st.renewInterval()); h.hasRenewalFailed {
+		h.renewAt = now.Add(st.renewInterval())
+		if h.hasRenewalFailed {
 			timeout = min(timeout, max(h.cancelAt.Sub(now)/2, st.overdueRenewalAge()))
 		}
 	}
@@ -192,7 +193,8 @@ func (st *activeRunner[T]) extendLeases(ctx context.Context, leases []T) error {
 		if cancelAt.Before(h.cancelAt) { // a probe has renewed this lease more recently
 			continue
 		}
-		h.cancelAt, h.hasRenewalFailed = cancelAt, false
+		h.cancelAt = cancelAt
+		h.hasRenewalFailed = false
 		if h.expiryTimer.Stop() { // Stop returns false if the timer has just cancelled the job
 			h.expiryTimer.Reset(time.Until(cancelAt))
 		}

@@ -113,7 +113,8 @@ func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin t
 
 // renew reports whether it has renewed a lease.
 func (r *splitRenewal[T]) renew(ctx context.Context, leases []T) bool {
-	if leases = r.withoutRenewed(leases); len(leases) == 0 {
+	leases = r.withoutRenewed(leases)
+	if len(leases) == 0 {
 		return false
 	}
 	err := unlessNothingSent(r.extend(ctx, leases))

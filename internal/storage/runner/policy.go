@@ -85,7 +85,8 @@ func (p *schedulingPolicy[T]) computeAmountToClaim(now time.Time) Demand {
 	}
 	batch := p.currentClaimSize
 	idle := max(p.workerCount-len(p.running)-p.reservations.unavailableToClaims(now), 0)
-	prefetch, queued := p.desiredQueueLength(now, min(p.prefetchLimit, 2*batch)), len(p.queue)
+	prefetch := p.desiredQueueLength(now, min(p.prefetchLimit, 2*batch))
+	queued := len(p.queue)
 	if idle > 0 {
 		// A worker is idle, so any queued tasks are being held back because they may crash the process.
 		// Ignore them, so that other work is claimed for the idle worker.
@@ -113,7 +114,9 @@ func (p *schedulingPolicy[T]) desiredQueueLength(now time.Time, limit int) int {
 func (p *schedulingPolicy[T]) adjustCountOfLeasesForRetries(now time.Time, change int) {
 	excess := 2*float64(min(p.countOfLeasesForRetries, p.workerCount))/float64(p.workerCount) - 1
 	lead := float64(p.retriesOverHalfOfWorkersDuration) + excess*float64(now.Sub(p.workersOnRetriesLastCountedAt))
-	p.retriesOverHalfOfWorkersDuration, p.workersOnRetriesLastCountedAt, p.countOfLeasesForRetries = time.Duration(min(max(lead, 0), float64(maxTimeToPrioritizeNewWork))), now, p.countOfLeasesForRetries+change
+	p.retriesOverHalfOfWorkersDuration = time.Duration(min(max(lead, 0), float64(maxTimeToPrioritizeNewWork)))
+	p.workersOnRetriesLastCountedAt = now
+	p.countOfLeasesForRetries += change
 }
 
 // enqueueClaimedTasks queues newly claimed tasks. The caller must then call startNextTask until it returns nil.
@@ -130,7 +133,8 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 	p.forecast.recordClaimLatency(took)
 	bytes := 0
 	for _, t := range tasks {
-		t.releaseIfUnstartedAt, bytes = now.Add(maxMultipleOfPlannedQueueWait*p.forecast.prefetchWindow()), bytes+t.Bytes
+		t.releaseIfUnstartedAt = now.Add(maxMultipleOfPlannedQueueWait * p.forecast.prefetchWindow())
+		bytes += t.Bytes
 		if t.isSuspectedOfCrashing() { // these tasks run a few at a time, so allow them the longest wait
 			t.releaseIfUnstartedAt = now.Add(maxMultipleOfPlannedQueueWait * maxPrefetchWindow)
 		}
@@ -138,7 +142,8 @@ func (p *schedulingPolicy[T]) enqueueClaimedTasks(now, claimSentAt time.Time, d 
 			p.adjustCountOfLeasesForRetries(now, 1)
 		}
 	}
-	p.queue, p.heldLeaseCount = append(p.queue, tasks...), p.heldLeaseCount+len(tasks)
+	p.queue = append(p.queue, tasks...)
+	p.heldLeaseCount += len(tasks)
 	// Shrink the next claim if the documents are large, to keep within maxClaimBytes. Do not shrink it because this claim
 	// was slow: a slow server would need even longer for many small claims.
 	p.currentClaimSize = min(2*p.currentClaimSize, p.maxClaimSize, max(maxClaimBytes/max(bytes/len(tasks), 1), 1))
@@ -151,15 +156,19 @@ func (p *schedulingPolicy[T]) startNextTask(now time.Time) *leaseTask[T] {
 	}
 	var t *leaseTask[T]
 	if p.taskAwaitingFinalAttempt == nil {
-		if t = p.dequeueStartableTask(now); t != nil && t.isSuspectedOfCrashing() && t.LastAttempt {
-			p.taskAwaitingFinalAttempt, t = t, nil
+		t = p.dequeueStartableTask(now)
+		if t != nil && t.isSuspectedOfCrashing() && t.LastAttempt {
+			p.taskAwaitingFinalAttempt = t
+			t = nil
 		}
 	}
 	if p.taskAwaitingFinalAttempt != nil && p.crashSuspects.mayStartFinalAttempt(now) {
-		p.taskAwaitingFinalAttempt, t = nil, p.taskAwaitingFinalAttempt
+		t = p.taskAwaitingFinalAttempt
+		p.taskAwaitingFinalAttempt = nil
 	}
 	if t != nil {
-		t.startedAt, p.running = now, append(p.running, t)
+		t.startedAt = now
+		p.running = append(p.running, t)
 		p.crashSuspects.addStartedLeases(1)
 	}
 	return t
@@ -174,7 +183,8 @@ func (p *schedulingPolicy[T]) dequeueStartableTask(now time.Time) *leaseTask[T] 
 	for i, t := range p.queue {
 		if !t.isSuspectedOfCrashing() || p.crashSuspects.tryReserveSlotForCrashRetry(now, &t.Item, p.workerCount, p.leaseDuration) {
 			copy(p.queue[1:i+1], p.queue[:i])
-			p.queue[0], p.queue = nil, p.queue[1:]
+			p.queue[0] = nil
+			p.queue = p.queue[1:]
 			return t
 		}
 	}
@@ -190,7 +200,8 @@ func (p *schedulingPolicy[T]) completeTask(now time.Time, t *leaseTask[T]) {
 
 // untrackTask removes a task from the counts of held leases, after its lease is finished or released.
 func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
-	if p.heldLeaseCount--; t.Retry {
+	p.heldLeaseCount--
+	if t.Retry {
 		p.adjustCountOfLeasesForRetries(now, -1)
 	}
 	// A suspect's last attempt waits for startedLeaseCount to reach zero. Decrement it only now, and not when the handler
@@ -217,7 +228,8 @@ func (p *schedulingPolicy[T]) takeTasksQueuedTooLong(now time.Time) []*leaseTask
 		return nil
 	}
 	expired := slices.Clone(p.queue[:n])
-	p.queue, p.prefetchLimit = slices.Delete(p.queue, 0, n), 0
+	p.queue = slices.Delete(p.queue, 0, n)
+	p.prefetchLimit = 0
 	return expired
 }
 
@@ -226,8 +238,11 @@ func (p *schedulingPolicy[T]) timeWhenAllWorkersCountAsStuck() time.Time {
 }
 
 func (p *schedulingPolicy[T]) takeUnstartedTasks() (unstarted []*leaseTask[T]) {
-	if unstarted, p.queue = p.queue, nil; p.taskAwaitingFinalAttempt != nil {
-		unstarted, p.taskAwaitingFinalAttempt = append(unstarted, p.taskAwaitingFinalAttempt), nil
+	unstarted = p.queue
+	p.queue = nil
+	if p.taskAwaitingFinalAttempt != nil {
+		unstarted = append(unstarted, p.taskAwaitingFinalAttempt)
+		p.taskAwaitingFinalAttempt = nil
 	}
 	return unstarted
 }

@@ -82,7 +82,10 @@ func (p RetryPolicy) Delay(logger *slog.Logger, attempt int, err error) time.Dur
 // fullJitterBackoff returns a random delay up to a ceiling that doubles with each attempt, from 200 ms to
 // limit. The jitter keeps deliveries that failed together from retrying together.
 func fullJitterBackoff(attempt int, limit time.Duration) time.Duration {
-	const initialBackoff, maxDoublings = 200 * time.Millisecond, 20
+	const (
+		initialBackoff = 200 * time.Millisecond
+		maxDoublings   = 20
+	)
 	ceiling := min(initialBackoff<<min(max(attempt-1, 0), maxDoublings), limit)
 	return time.Duration(rand.Int64N(int64(ceiling) + 1))
 }

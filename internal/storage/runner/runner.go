@@ -211,7 +211,9 @@ func (r *Runner[T]) trySetActive(st *activeRunner[T]) bool {
 	if r.active != nil {
 		return false
 	}
-	r.active, r.idsFromWakeCalls, r.earliestDueTimeToNotifyPeersOf = st, nil, time.Time{}
+	r.active = st
+	r.idsFromWakeCalls = nil
+	r.earliestDueTimeToNotifyPeersOf = time.Time{}
 	return true
 }
 

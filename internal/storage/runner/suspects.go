@@ -46,10 +46,12 @@ func (s *Suspects) tryReserveSlotForCrashRetry(now time.Time, item *Item, worker
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	allowed, others := own.maxConcurrent, 0
+	allowed := own.maxConcurrent
+	others := 0
 	for _, other := range s.runningCrashSuspects {
 		if now.Before(other.expiresAt) {
-			allowed, others = min(allowed, other.maxConcurrent), others+1
+			allowed = min(allowed, other.maxConcurrent)
+			others++
 		}
 	}
 	if others >= allowed {
@@ -58,7 +60,8 @@ func (s *Suspects) tryReserveSlotForCrashRetry(now time.Time, item *Item, worker
 	if s.runningCrashSuspects == nil {
 		s.runningCrashSuspects = map[*Item]crashSuspectConcurrencyLimit{}
 	}
-	if s.runningCrashSuspects[item] = own; item.LastAttempt {
+	s.runningCrashSuspects[item] = own
+	if item.LastAttempt {
 		s.pauseWorkToIsolateCrashSuspect(now, leaseFor)
 	}
 	return true
@@ -68,10 +71,12 @@ func (s *Suspects) pauseWorkToIsolateCrashSuspect(now time.Time, leaseFor time.D
 	p := &s.otherWorkPause
 	// Other work is paused for at most one lease duration in total; after that, new pauses have zero length.
 	// The total is reset after a long time without a pause.
-	if p.spent += p.end.Sub(p.start); now.Sub(p.end) > finalAttemptTimeoutInLeasePeriods*leaseFor {
+	p.spent += p.end.Sub(p.start)
+	if now.Sub(p.end) > finalAttemptTimeoutInLeasePeriods*leaseFor {
 		p.spent = 0
 	}
-	p.start, p.end = now, now.Add(max(leaseFor-p.spent, 0))
+	p.start = now
+	p.end = now.Add(max(leaseFor-p.spent, 0))
 }
 
 // removeCrashSuspect frees the place that tryReserveSlotForCrashRetry gave to an item, if any, so that other work can start.

@@ -58,7 +58,8 @@ func (r *Runner[T]) TakeWakeCount(id string) (n int) {
 	defer r.mu.Unlock()
 	h := r.heldLeasesByID[id]
 	if h != nil {
-		n, h.newWorkNotifications = h.newWorkNotifications, 0
+		n = h.newWorkNotifications
+		h.newWorkNotifications = 0
 	}
 	return n
 }
@@ -97,7 +98,8 @@ func (r *Runner[T]) popDueTimeToNotifyPeersOf(cutoff time.Time) (due time.Time) 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.earliestDueTimeToNotifyPeersOf.After(cutoff) {
-		due, r.earliestDueTimeToNotifyPeersOf = r.earliestDueTimeToNotifyPeersOf, time.Time{}
+		due = r.earliestDueTimeToNotifyPeersOf
+		r.earliestDueTimeToNotifyPeersOf = time.Time{}
 	}
 	return due
 }
@@ -105,7 +107,8 @@ func (r *Runner[T]) popDueTimeToNotifyPeersOf(cutoff time.Time) (due time.Time) 
 func (r *Runner[T]) drainIDsFromWakeCalls() (ids []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ids, r.idsFromWakeCalls = r.idsFromWakeCalls, nil
+	ids = r.idsFromWakeCalls
+	r.idsFromWakeCalls = nil
 	return ids
 }
 

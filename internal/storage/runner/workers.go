@@ -21,9 +21,12 @@ type heldLease[T any] struct {
 // newHeldLease starts tracking a lease whose claim was sent at the given time.
 func (st *activeRunner[T]) newHeldLease(lease T, claimSentAt time.Time) *heldLease[T] {
 	h := &heldLease[T]{sourceLease: lease, renewAt: claimSentAt.Add(st.renewInterval()), cancelAt: st.cancellationAfter(claimSentAt)}
-	h.Item, h.leaseHandle = st.source.Describe(lease), h
+	h.Item = st.source.Describe(lease)
+	h.leaseHandle = h
 	h.ctx, h.cancel = context.WithCancelCause(st.handlerCtx)
-	h.shutdown, h.clock, h.onLeaseFinished = st.shutdownContexts, st.cfg.Now, func(due bool) { st.removeLease(h, due) }
+	h.shutdown = st.shutdownContexts
+	h.clock = st.cfg.Now
+	h.onLeaseFinished = func(due bool) { st.removeLease(h, due) }
 	validFor := time.Until(h.cancelAt)
 	if validFor <= 0 {
 		h.cancel(st.cfg.ErrLost) // cancel synchronously, so that no worker starts the lease
@@ -47,7 +50,8 @@ func (st *activeRunner[T]) enqueueLeases(leases []T, d Demand, claimSentAt time.
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, t := range tasks {
-		st.heldLeases[t.leaseHandle.sourceLease], st.heldLeasesByID[t.ID] = t.leaseHandle, t.leaseHandle
+		st.heldLeases[t.leaseHandle.sourceLease] = t.leaseHandle
+		st.heldLeasesByID[t.ID] = t.leaseHandle
 	}
 	// Both calls get the same time. If this goroutine stalled between two readings, the new leases would seem to have waited
 	// too long, and would be released although workers are idle.
@@ -112,9 +116,11 @@ func (st *activeRunner[T]) runWorker(held *heldLease[T]) {
 // processes, so that one of them claims the work. If the workers are slower than expected, leases that were claimed in advance are normally
 // released within a second. Released work keeps its place in the queue, and does not use up a delivery attempt.
 func (st *activeRunner[T]) releaseUnstartedLeases(tasks []*leaseTask[*heldLease[T]]) {
-	leases, holds := make([]T, len(tasks)), make(map[T]*heldLease[T], len(tasks))
+	leases := make([]T, len(tasks))
+	holds := make(map[T]*heldLease[T], len(tasks))
 	for i, t := range tasks {
-		leases[i], holds[t.leaseHandle.sourceLease] = t.leaseHandle.sourceLease, t.leaseHandle
+		leases[i] = t.leaseHandle.sourceLease
+		holds[t.leaseHandle.sourceLease] = t.leaseHandle
 	}
 	st.source.Release(st.leaseCleanupCtx, leases, func(l T) {
 		st.source.Notify()
@@ -135,7 +141,8 @@ func (st *activeRunner[T]) removeLease(held *heldLease[T], due bool) {
 	if held.isSuspectedOfCrashing() || st.policy.taskAwaitingFinalAttempt != nil { // queued work may have waited for this lease
 		st.dispatchLeasesLocked(now, false)
 	}
-	if due = due || held.newWorkNotifications > 0; due {
+	due = due || held.newWorkNotifications > 0
+	if due {
 		st.wakeLocked(held.ID)
 		st.earliestDueTimeToNotifyPeersOf = earlierTime(st.earliestDueTimeToNotifyPeersOf, now)
 	}

@@ -52,13 +52,17 @@ func (b *Bound) BeginScan(systemTime, now time.Time) time.Time {
 	defer b.mu.Unlock()
 	b.ceiling = now.Add(-margin)
 	if systemTime.Sub(b.minuteStart) >= time.Minute {
-		b.minuteStart, b.leasesThisMinute, b.leasesLastMinute = systemTime, 0, b.leasesThisMinute
+		b.minuteStart = systemTime
+		b.leasesLastMinute = b.leasesThisMinute
+		b.leasesThisMinute = 0
 	}
 	if max(b.leasesThisMinute, b.leasesLastMinute) < MinLeasesPerMinute {
-		b.from, b.ceiling = time.Time{}, time.Time{}
+		b.from = time.Time{}
+		b.ceiling = time.Time{}
 	}
 	if b.from.IsZero() || !systemTime.Before(b.expiresAt) {
-		b.from, b.expiresAt = time.Time{}, systemTime.Add(Lifetime)
+		b.from = time.Time{}
+		b.expiresAt = systemTime.Add(Lifetime)
 	}
 	return b.from
 }
@@ -76,7 +80,8 @@ func (b *Bound) Advance(first time.Time) {
 func (b *Bound) Include(due time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.from, b.ceiling = earlier(b.from, due), earlier(b.ceiling, due)
+	b.from = earlier(b.from, due)
+	b.ceiling = earlier(b.ceiling, due)
 }
 
 // Reset makes the next scan begin at the start of the index.

@@ -117,13 +117,15 @@ func (a *Allocator) enqueueRequest(ctx context.Context, count, mustExceed Counts
 	if idle {
 		a.idleCh = make(chan struct{})
 	}
-	if t.mustSendIncrement = idle && !a.expectsBurst; !t.mustSendIncrement {
+	t.mustSendIncrement = idle && !a.expectsBurst
+	if !t.mustSendIncrement {
 		a.queuedBatch = b
 	}
 	if idle && a.expectsBurst {
 		go a.incrementForQueuedBatches(context.WithoutCancel(ctx))
 	}
-	t.batch, t.offsetInBatch = b, b.totalRequested
+	t.batch = b
+	t.offsetInBatch = b.totalRequested
 	for counter, n := range want {
 		b.totalRequested[counter] += n
 		if n > 0 {
@@ -139,7 +141,8 @@ func (a *Allocator) enqueueRequest(ctx context.Context, count, mustExceed Counts
 func (a *Allocator) tryTakePreallocatedNumbers(counter int, n, mustExceed int64, destination *pendingAllocation) bool {
 	// An execution's sequence numbers must increase, so discard the leftover numbers if the caller has already used one at least as high.
 	if a.nextPreallocatedSeqs[counter] <= mustExceed {
-		a.nextPreallocatedSeqs[counter], a.lastPreallocatedSeq[counter] = 0, -1
+		a.nextPreallocatedSeqs[counter] = 0
+		a.lastPreallocatedSeq[counter] = -1
 	}
 	if a.nextPreallocatedSeqs[counter] == 0 || a.lastPreallocatedSeq[counter]-a.nextPreallocatedSeqs[counter]+1 < n {
 		return false
@@ -224,7 +227,8 @@ func (a *Allocator) markIdleIfNoneQueued() bool {
 		return false
 	}
 	close(a.idleCh)
-	a.queuedBatch, a.idleCh = nil, nil
+	a.queuedBatch = nil
+	a.idleCh = nil
 	return true
 }
 
@@ -233,7 +237,8 @@ func (a *Allocator) takeQueuedBatch(ctx context.Context) *allocationRequestBatch
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b := a.queuedBatch
-	a.queuedBatch, a.expectsBurst = nil, b.waitingCallers > 1
+	a.queuedBatch = nil
+	a.expectsBurst = b.waitingCallers > 1
 	if b.waitingCallers == 0 {
 		return nil
 	}
@@ -261,7 +266,8 @@ func (a *Allocator) incrementForBatch(batch *allocationRequestBatch) {
 		second := a.incrementCounters(batch.incrementCtx, again, batch.highestSeqsInUse)
 		for counter, n := range again {
 			if n > 0 {
-				got.lastAllocated[counter], got.eventAndSpawnCounterErrs[counter] = second.lastAllocated[counter], second.eventAndSpawnCounterErrs[counter]
+				got.lastAllocated[counter] = second.lastAllocated[counter]
+				got.eventAndSpawnCounterErrs[counter] = second.eventAndSpawnCounterErrs[counter]
 			}
 		}
 	}
@@ -274,12 +280,14 @@ func (a *Allocator) distributeNumbers(batch *allocationRequestBatch, size Counts
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for counter, n := range size {
-		if batch.eventAndSpawnCounterErrs[counter] = got.eventAndSpawnCounterErrs[counter]; n == 0 || got.eventAndSpawnCounterErrs[counter] != nil {
+		batch.eventAndSpawnCounterErrs[counter] = got.eventAndSpawnCounterErrs[counter]
+		if n == 0 || got.eventAndSpawnCounterErrs[counter] != nil {
 			continue
 		}
 		batch.firstAllocated[counter] = got.lastAllocated[counter] - n + 1
 		if a.blockSize > 1 && n > batch.totalRequested[counter] {
-			a.nextPreallocatedSeqs[counter], a.lastPreallocatedSeq[counter] = batch.firstAllocated[counter]+batch.totalRequested[counter], got.lastAllocated[counter]
+			a.nextPreallocatedSeqs[counter] = batch.firstAllocated[counter] + batch.totalRequested[counter]
+			a.lastPreallocatedSeq[counter] = got.lastAllocated[counter]
 		}
 	}
 }

@@ -85,7 +85,8 @@ func (a *RangeAllocator) Allocate(ctx context.Context, r RangeRequest) (first, r
 	}
 	for err == nil {
 		if a.blockRefill >= minRefill {
-			if first, rangeLast = a.takeNumbers(r); first != 0 {
+			first, rangeLast = a.takeNumbers(r)
+			if first != 0 {
 				return first, rangeLast, nil
 			}
 		}
@@ -145,7 +146,9 @@ func (a *RangeAllocator) refillBlock(ctx context.Context, r RangeRequest) error 
 	block, err := a.takeBlock(ctx, minSize, maxSize, max(r.Highest, r.RangeLast, a.block.Last))
 	switch {
 	case err == nil:
-		a.block, a.blockRefill, a.halvings = block, a.refillsStarted, halvings
+		a.block = block
+		a.blockRefill = a.refillsStarted
+		a.halvings = halvings
 		a.granted = float64(a.unusedNumbers()) / float64(maxSize)
 	case ctx.Err() == nil:
 		a.refill.err = err

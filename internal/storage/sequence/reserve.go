@@ -66,7 +66,8 @@ func (r *reservingSeqSource) allocate(ctx context.Context, count, mustExceed Cou
 		} else {
 			// The server is not known to be a standalone. Using spare numbers requires reading the counter,
 			// and a replica set read could be stale. Reserve none, and do not check the server again soon.
-			r.consecutiveUncontendedIncrements, r.uncontendedIncrementsBeforeReserving = 0, maxWriteStreakNeededToPrefetch
+			r.consecutiveUncontendedIncrements = 0
+			r.uncontendedIncrementsBeforeReserving = maxWriteStreakNeededToPrefetch
 		}
 	}
 	before := r.sparesByCounter
@@ -101,11 +102,13 @@ func (r *reservingSeqSource) takeSpareNumbers(count Counts) (got incrementResult
 // sets how many uncontended increments in a row must precede the next reservation. That threshold normally doubles. It halves
 // instead if the spares were worthwhile, which means that they served more requests than twice the threshold.
 func (r *reservingSeqSource) adjustThresholdAfterLostReservation() {
-	if r.uncontendedIncrementsBeforeReserving *= 2; r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
+	r.uncontendedIncrementsBeforeReserving *= 2
+	if r.requestsServedFromSpares > r.uncontendedIncrementsBeforeReserving {
 		r.uncontendedIncrementsBeforeReserving /= 4
 	}
 	r.uncontendedIncrementsBeforeReserving = min(max(r.uncontendedIncrementsBeforeReserving, 1), maxWriteStreakNeededToPrefetch)
-	r.consecutiveUncontendedIncrements, r.requestsServedFromSpares = 0, 0
+	r.consecutiveUncontendedIncrements = 0
+	r.requestsServedFromSpares = 0
 }
 
 func (r *reservingSeqSource) hasEnoughSpareNumbers(count, mustExceed Counts) bool {

@@ -70,7 +70,8 @@ func queryDaemonHost(ctx context.Context) (host string, err error) {
 		return "", err
 	}
 	defer func() { _ = provider.Close() }()
-	if host, err = provider.DaemonHost(ctx); host == "localhost" {
+	host, err = provider.DaemonHost(ctx)
+	if host == "localhost" {
 		host = "127.0.0.1"
 	}
 	return host, err

@@ -70,7 +70,8 @@ func withCollation(options bson.D) bson.D {
 func ensureField(doc *bson.D, key string) *any {
 	i := slices.IndexFunc(*doc, func(e bson.E) bool { return e.Key == key })
 	if i < 0 {
-		i, *doc = len(*doc), append(*doc, bson.E{Key: key})
+		i = len(*doc)
+		*doc = append(*doc, bson.E{Key: key})
 	}
 	return &(*doc)[i].Value
 }
@@ -93,7 +94,10 @@ func FrozenClock(tb testing.TB, addr string, now time.Time) string {
 // takes six more round trips, for the TCP, TLS and authentication handshakes.
 func Distant(tb testing.TB, addr string) string {
 	tb.Helper()
-	const roundTrip, write = 300 * time.Millisecond, 2 * time.Second
+	const (
+		roundTrip = 300 * time.Millisecond
+		write     = 2 * time.Second
+	)
 	var connections sync.Map
 	p := proxy.New(tb, addr)
 	p.ShowHousekeeping(true)

@@ -53,7 +53,10 @@ func serve(ctx context.Context, client net.Conn, addr string, respond responder)
 		_ = client.Close()
 		return
 	}
-	closeBoth := func() { _, _ = client.Close(), server.Close() }
+	closeBoth := func() {
+		_ = client.Close()
+		_ = server.Close()
+	}
 	defer closeBoth()
 	defer context.AfterFunc(ctx, closeBoth)()
 	for request := readMessage(client); request != nil; request = readMessage(client) {

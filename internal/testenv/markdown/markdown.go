@@ -14,7 +14,8 @@ func WriteBlock(path, name, block string) error {
 	if err != nil {
 		return err
 	}
-	begin, end := "<!-- "+name+":begin -->\n", "<!-- "+name+":end -->"
+	begin := "<!-- " + name + ":begin -->\n"
+	end := "<!-- " + name + ":end -->"
 	before, rest, hasBegin := strings.Cut(string(text), begin)
 	_, after, hasEnd := strings.Cut(rest, end)
 	if !hasBegin || !hasEnd {
@@ -54,7 +55,8 @@ func (t *Table) String() string {
 	writeRow(t.columns)
 	delimiters := make([]string, len(t.columns))
 	for i := range delimiters {
-		if delimiters[i] = "---"; t.isNumeric[i] {
+		delimiters[i] = "---"
+		if t.isNumeric[i] {
 			delimiters[i] = "---:"
 		}
 	}
@@ -83,7 +85,8 @@ func Wrap(text string, width int) string {
 		case line == "":
 			line = word
 		case len(line)+1+len(word) > width:
-			lines, line = append(lines, line), word
+			lines = append(lines, line)
+			line = word
 		default:
 			line += " " + word
 		}

@@ -84,7 +84,8 @@ func installOnce(ctx context.Context, install func(ctx context.Context, dir stri
 		return "", err
 	}
 	defer unlock()
-	binary, marker := filepath.Join(dir, "bin", "mongod"), filepath.Join(dir, installedMarker)
+	binary := filepath.Join(dir, "bin", "mongod")
+	marker := filepath.Join(dir, installedMarker)
 	if _, err := os.Stat(marker); err == nil {
 		return binary, nil
 	}

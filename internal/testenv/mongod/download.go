@@ -137,7 +137,10 @@ func (w watchdog) Write(data []byte) (int, error) {
 type progressWriter struct{ done, total int64 }
 
 func (p *progressWriter) Write(data []byte) (int, error) {
-	const megabyte, step = 1_000_000, 10_000_000
+	const (
+		megabyte = 1_000_000
+		step     = 10_000_000
+	)
 	before := p.done
 	p.done += int64(len(data))
 	switch {

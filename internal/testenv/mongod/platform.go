@@ -30,7 +30,8 @@ func archivePath(goos, goarch, osRelease, version string) (string, error) {
 // selectLinuxBuild chooses a MongoDB build that matches the distribution's glibc, OpenSSL and libcurl. It
 // uses only builds that exist for both architectures, so Debian gets the Ubuntu build.
 func selectLinuxBuild(release map[string]string, arch, version string) (string, error) {
-	id, major := release["ID"], majorVersion(release["VERSION_ID"])
+	id := release["ID"]
+	major := majorVersion(release["VERSION_ID"])
 	family := append(strings.Fields(release["ID_LIKE"]), id)
 	redHat := slices.Contains(family, "rhel") || slices.Contains(family, "fedora")
 	switch {

@@ -13,7 +13,8 @@ import (
 func reserveFreePort() (port int, release func(), err error) {
 	for range 100 {
 		port = 20000 + rand.IntN(12000)
-		if release = reservePort(port); release != nil {
+		release = reservePort(port)
+		if release != nil {
 			return port, release, nil
 		}
 	}

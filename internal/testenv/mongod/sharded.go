@@ -74,7 +74,9 @@ func (cfg ShardedConfig) withDefaults() (_ ShardedConfig, err error) {
 	if min(cfg.Shards, cfg.Routers, cfg.Members) < 0 {
 		return cfg, errors.New("the numbers of shards, routers and members must not be negative")
 	}
-	cfg.Shards, cfg.Routers, cfg.Members = cmp.Or(cfg.Shards, 2), cmp.Or(cfg.Routers, 2), cmp.Or(cfg.Members, 1)
+	cfg.Shards = cmp.Or(cfg.Shards, 2)
+	cfg.Routers = cmp.Or(cfg.Routers, 2)
+	cfg.Members = cmp.Or(cfg.Members, 1)
 	if cfg.Memory && cfg.ParentDir == "" {
 		cfg.ParentDir = tmpfsDir()
 	}

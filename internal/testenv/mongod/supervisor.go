@@ -47,7 +47,8 @@ func (s *supervisorShell) start(dir string, command []string) error {
 		_ = stdout.Close()
 		return err
 	}
-	s.stdin, s.stdout = stdin, stdout
+	s.stdin = stdin
+	s.stdout = stdout
 	livePipes.Store(stdin, nil)
 	return nil
 }

@@ -30,11 +30,15 @@ type Child struct {
 
 // Start starts the process with additional environment variables. If readOutput is not nil, it runs in a new goroutine.
 func (c *Child) Start(tb testing.TB, readOutput func(io.Reader), env ...string) {
-	c.tb, c.cmd, c.Exited = tb, exec.Command(os.Args[0]), make(chan struct{})
+	c.tb = tb
+	c.cmd = exec.Command(os.Args[0])
+	c.Exited = make(chan struct{})
 	if c.Command != nil {
 		c.cmd = exec.Command(c.Command[0], c.Command[1:]...)
 	}
-	c.cmd.Env, c.cmd.Stderr, c.cmd.SysProcAttr = append(os.Environ(), env...), os.Stderr, childAttributes
+	c.cmd.Env = append(os.Environ(), env...)
+	c.cmd.Stderr = os.Stderr
+	c.cmd.SysProcAttr = childAttributes
 	stdout, err := c.cmd.StdoutPipe()
 	require.NoError(tb, err)
 	c.Stdin, err = c.cmd.StdinPipe()
@@ -96,7 +100,9 @@ type KillPlan struct {
 
 // Run kills workers until isDone, and then stops them. It returns each process's exit time in Unix nanoseconds, by PID.
 func (p KillPlan) Run(tb testing.TB, isDone func(context.Context) (bool, error)) (kills int, exitedAt map[int]int64) {
-	rnd, workers, exitedAt := rand.New(rand.NewPCG(Seed(tb), 0)), make([]*Child, p.Workers), map[int]int64{}
+	rnd := rand.New(rand.NewPCG(Seed(tb), 0))
+	workers := make([]*Child, p.Workers)
+	exitedAt = map[int]int64{}
 	between := func(from, to time.Duration) time.Duration { return from + time.Duration(rnd.Int64N(int64(to-from))) }
 	start := func(slot int) {
 		workers[slot] = new(Child)

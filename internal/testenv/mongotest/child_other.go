@@ -4,6 +4,10 @@ package mongotest
 
 import "syscall"
 
-const pauseSignal, resumeSignal = syscall.Signal(-1), syscall.Signal(-1) // sending them returns an error
+// Sending these signals returns an error.
+const (
+	pauseSignal  = syscall.Signal(-1)
+	resumeSignal = syscall.Signal(-1)
+)
 
 var childAttributes *syscall.SysProcAttr

@@ -65,7 +65,8 @@ func (c *Commands) Monitor() *event.CommandMonitor {
 func (c *Commands) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.list, c.timedOut = nil, 0
+	c.list = nil
+	c.timedOut = 0
 }
 
 // Commands returns the recorded commands in the order they were sent.

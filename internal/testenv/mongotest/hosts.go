@@ -25,7 +25,8 @@ func StartOnHosts(tb testing.TB, hosts []*netns.Host) (*Server, []*mongod.Proces
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), startTimeout)
 	defer cancel()
-	binary, key := RequireMongod(tb), filepath.Join(tb.TempDir(), "key")
+	binary := RequireMongod(tb)
+	key := filepath.Join(tb.TempDir(), "key")
 	require.NoError(tb, os.WriteFile(key, []byte(rand.Text()), 0o400))
 	var members []*mongod.Process
 	var addrs []string
@@ -34,7 +35,8 @@ func StartOnHosts(tb testing.TB, hosts []*netns.Host) (*Server, []*mongod.Proces
 		p, err := mongod.Start(ctx, mongod.Config{Binary: binary, ReplicaSet: mongod.SetName, Args: args, IP: h.IP, Enter: h.Enter})
 		require.NoError(tb, err)
 		tb.Cleanup(p.Stop)
-		members, addrs = append(members, p), append(addrs, p.Addr())
+		members = append(members, p)
+		addrs = append(addrs, p.Addr())
 	}
 
 	// The set begins with one member, which is then certain to be the primary that can create the first user.

@@ -100,7 +100,8 @@ type pooledDatabase struct {
 }
 
 func (p *pooledDatabase) recordState(ctx context.Context, tb testing.TB) {
-	p.catalog, p.documents = readCatalog(ctx, tb, p.db), map[string][]bson.Raw{}
+	p.catalog = readCatalog(ctx, tb, p.db)
+	p.documents = map[string][]bson.Raw{}
 	for name := range p.catalog {
 		cursor, err := p.db.Collection(name).Find(ctx, bson.D{})
 		require.NoError(tb, err)

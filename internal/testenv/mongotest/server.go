@@ -124,8 +124,10 @@ func stopShared() {
 // Stop disconnects the shared client, and stops the server if this process started it.
 func (s *Server) Stop() {
 	s.mu.Lock()
-	client, idle := s.client, s.idle
-	s.client, s.idle = nil, nil
+	client := s.client
+	idle := s.idle
+	s.client = nil
+	s.idle = nil
 	s.mu.Unlock()
 	if client != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), Timeout)

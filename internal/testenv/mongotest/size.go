@@ -38,7 +38,8 @@ func Scale[T any](tb testing.TB, full, short T) T {
 // Sample returns every fifth of many similar inputs under -short, and otherwise all of them.
 func Sample[T any](tb testing.TB, all []T) (some []T) {
 	tb.Helper()
-	for i, step := 0, Scale(tb, 1, 5); i < len(all); i += step {
+	step := Scale(tb, 1, 5)
+	for i := 0; i < len(all); i += step {
 		some = append(some, all[i])
 	}
 	return some

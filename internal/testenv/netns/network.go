@@ -15,7 +15,10 @@ const TestIP = subnet + "1"
 const subnet = "192.0.2."
 
 // A host takes the ports of its outgoing connections from one block at a time.
-const firstPort, portsPerBlock = 10000, 1000
+const (
+	firstPort     = 10000
+	portsPerBlock = 1000
+)
 
 // Packets are dropped where they arrive. If the sender's own kernel dropped them, its socket would get an error.
 const chains = `table inet faults {
@@ -53,7 +56,8 @@ func isUp(i net.Interface) bool { return i.Flags&net.FlagUp != 0 }
 // AddHost creates a host that can reach the test and all other hosts.
 func (n *Network) AddHost() *Host {
 	n.tb.Helper()
-	pid, number := n.holdNamespace(), strconv.Itoa(len(n.hosts)+2)
+	pid := n.holdNamespace()
+	number := strconv.Itoa(len(n.hosts) + 2)
 	h := &Host{IP: subnet + number, Enter: []string{"nsenter", "--net", "--target", pid}}
 	n.run(nil, "", "ip", "link", "add", "name", "host"+number, "up", "master", "hub", "type", "veth", "peer", "name", "eth0", "netns", pid)
 	n.run(h, "link set lo up\nlink set eth0 up\naddress add "+h.IP+"/24 dev eth0\n", "ip", "-batch", "-")
@@ -105,7 +109,8 @@ func (n *Network) Forget(clients, servers []*Host) {
 	rules := map[*Host]string{}
 	for _, client := range clients {
 		const rule = "add rule inet faults forgotten ip saddr %s tcp %s %d-%d drop\n"
-		first, last := client.ports, client.ports+portsPerBlock-1
+		first := client.ports
+		last := client.ports + portsPerBlock - 1
 		n.usePorts(client, last+1)
 		for _, server := range servers {
 			rules[server] += fmt.Sprintf(rule, client.IP, "sport", first, last)

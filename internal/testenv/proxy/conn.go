@@ -109,7 +109,8 @@ func (c *proxyConn) trackRequest(f frame) (*Message, bool) {
 			c.p.tb.Errorf("proxy: %v", err)
 			return nil, false
 		}
-		m.Request, m.Command = body, commandName(body)
+		m.Request = body
+		m.Command = commandName(body)
 	case opQuery:
 		m.Command = "hello" // the driver uses OP_QUERY only for the handshake
 	case opCompressed:

@@ -51,7 +51,10 @@ func runWithinBudget(file string, servers []*server, command func(env ...string)
 	if err != nil {
 		return 0, err
 	}
-	defer func() { _, _ = startLog.Close(), os.Remove(startLog.Name()) }()
+	defer func() {
+		_ = startLog.Close()
+		_ = os.Remove(startLog.Name())
+	}()
 	before, err := readCounts(servers, startLog.Name())
 	if err != nil {
 		return 0, err
@@ -80,7 +83,8 @@ func readBudget(file string) (counts, error) {
 	budget := counts{}
 	for line := range strings.Lines(string(text)) {
 		line, _, _ = strings.Cut(line, "#")
-		if line = strings.TrimSpace(line); line == "" {
+		line = strings.TrimSpace(line)
+		if line == "" {
 			continue
 		}
 		resource, number, _ := strings.Cut(line, " ")

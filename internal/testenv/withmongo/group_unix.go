@@ -33,14 +33,19 @@ func startGroup(cmd *exec.Cmd, interactive bool) (*processGroup, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _, _ = gateReader.Close(), gateWriter.Close() }()
+	defer func() {
+		_ = gateReader.Close()
+		_ = gateWriter.Close()
+	}()
 	cmd.ExtraFiles = []*os.File{gateReader}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	g, lastSignal := &processGroup{target: -cmd.Process.Pid}, "KILL"
+	g := &processGroup{target: -cmd.Process.Pid}
+	lastSignal := "KILL"
 	if interactive {
-		g.target, lastSignal = cmd.Process.Pid, "HUP" // which a shell passes on to its jobs
+		g.target = cmd.Process.Pid
+		lastSignal = "HUP" // which a shell passes on to its jobs
 	}
 	g.release, err = mongod.RunOnExit("/bin/sh", "-c", `kill -s "$1" -- "$2"`, "sh", lastSignal, strconv.Itoa(g.target))
 	if err != nil {

@@ -89,7 +89,8 @@ func startServers(servers []*server, opts mongod.OpenOptions, signals <-chan os.
 	go func() {
 		defer close(started)
 		for _, s := range servers {
-			if s.Server, s.err = mongotest.Open(ctx, s.topology, opts); s.err != nil {
+			s.Server, s.err = mongotest.Open(ctx, s.topology, opts)
+			if s.err != nil {
 				return
 			}
 		}
@@ -137,7 +138,9 @@ func commandEnv(servers []*server) []string {
 func runCommand(args, env []string, interactive bool, signals <-chan os.Signal) int {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = env
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	group, err := startGroup(cmd, interactive)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "mongostore:", err)

@@ -43,7 +43,8 @@ func (w *workflows) RunChildren(ctx context.Context, n int) error {
 }
 
 func (w *workflows) StartParent(ctx context.Context, n int) (finish jobs.Call, err error) {
-	id, lastID := rand.Text(), rand.Text()
+	id := rand.Text()
+	lastID := rand.Text()
 	handle, err := w.parent.Start(ctx, id, family{Children: n, LastID: lastID})
 	if err == nil {
 		err = w.waitUntilSuspended(ctx, lastID)

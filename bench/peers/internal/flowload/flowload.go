@@ -47,9 +47,12 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	if w.engine, err = flow.New(w.store, engineOptions(settings)); err != nil {
 		return nil, err
 	}
-	w.fiveSteps, w.await = flow.Register(w.engine, "ship", w.runFiveSteps), flow.Register(w.engine, "await", awaitSignal)
-	w.limited, w.answer = flow.Register(w.engine, "limited", w.runLimitedStep), flow.Register(w.engine, "answer", answerForever)
-	w.parent, w.child = flow.Register(w.engine, "parent", w.runParent), flow.Register(w.engine, "child", runChild)
+	w.fiveSteps = flow.Register(w.engine, "ship", w.runFiveSteps)
+	w.await = flow.Register(w.engine, "await", awaitSignal)
+	w.limited = flow.Register(w.engine, "limited", w.runLimitedStep)
+	w.answer = flow.Register(w.engine, "answer", answerForever)
+	w.parent = flow.Register(w.engine, "parent", w.runParent)
+	w.child = flow.Register(w.engine, "child", runChild)
 	w.oneChild = flow.Register(w.engine, "one-child", w.runOneChild)
 	w.sleeping = flow.Register(w.engine, "sleeping", runSleepingSteps)
 	w.timed = flow.Register(w.engine, "timed", reportStepAfterSignal)

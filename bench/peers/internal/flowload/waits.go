@@ -13,7 +13,10 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-const signalName, requestName = "paid", "double"
+const (
+	signalName  = "paid"
+	requestName = "double"
+)
 
 func awaitSignal(c *flow.Context, _ jobs.Payload) (int, error) {
 	payload, err := flow.WaitForSignal[jobs.Payload](c, signalName, 0)
@@ -52,7 +55,8 @@ func answerForever(c *flow.Context, stepTime time.Duration) (int, error) {
 }
 
 func (w *workflows) StartAnswering(ctx context.Context, stepTime time.Duration) (ask jobs.Call, err error) {
-	id, sent := rand.Text(), 0
+	id := rand.Text()
+	sent := 0
 	if _, err := w.answer.Start(ctx, id, stepTime); err != nil {
 		return nil, err
 	}

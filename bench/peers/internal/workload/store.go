@@ -43,7 +43,8 @@ func Open(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine,
 	o := &engine{db: db, relayConfig: mongostore.RelayConfig{Workers: settings.Workers}}
 	config := mongostore.Config{Database: db.Name()}
 	if settings.IsTuned {
-		config.SeqBlock, o.relayConfig.Workers = tunedSeqBlock, tunedWorkers
+		config.SeqBlock = tunedSeqBlock
+		o.relayConfig.Workers = tunedWorkers
 	}
 	if o.store, err = mongostore.New(db.Client(), config); err != nil {
 		return nil, err
@@ -105,7 +106,8 @@ func (o *engine) RunChains(ctx context.Context, m jobs.Meter) error {
 		var w workflow
 		_, err := o.store.Update(ctx, e.ExecutionID, &w, mongostore.UpdateOptions{}, func(ch *mongostore.Changes) error {
 			ch.Acks = []mongostore.Entry{e}
-			if w.advance(); w.Done < jobs.StepsPerWorkflow {
+			w.advance()
+			if w.Done < jobs.StepsPerWorkflow {
 				ch.Emits = sampleEmits
 			}
 			return nil
@@ -128,7 +130,8 @@ func (o *engine) RunChains(ctx context.Context, m jobs.Meter) error {
 }
 
 func (w *workflow) advance() {
-	if w.Done++; w.Done == jobs.StepsPerWorkflow {
+	w.Done++
+	if w.Done == jobs.StepsPerWorkflow {
 		w.Status = "DONE"
 	}
 }
