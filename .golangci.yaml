@@ -171,6 +171,9 @@ linters:
         path: mongotest/size\.go$
       - linters: [funlen] # table-driven tests are long functions
         path: _test\.go$
+      - linters: [revive] # the tests of one source file stay together
+        text: file-length-limit
+        path: _test\.go$
       - linters: [unparam] # test helpers take explicit arguments for readability, even if all callers pass the same value
         path: _test\.go$
 

@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file decides which times of a schedule get a run. It does not access the database.
+// This section decides which times of a schedule get a run. It does not access the database.
 
 // schedulePosition holds a schedule's last handled time and its next time. The schedule's own run stores last as its input, and next as a
 // pending sleep. The stored value of next is called the planned time.

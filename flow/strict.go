@@ -18,7 +18,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file compares a run's stored calls with those of its function, for Options.Strict and CheckReplay.
+// This section compares a run's stored calls with those of its function, for Options.Strict and CheckReplay.
 
 // HasCall reports whether the run has stored the call with the given name. A stored call is a checkpoint, a wait that the run has
 // reached, or a step with a failed, postponed or interrupted attempt. HasCall lets changed code keep a call for only the runs that
