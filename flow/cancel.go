@@ -123,8 +123,8 @@ func withoutRepeatedCancel(message string) string {
 	return strings.Join(kept, "\n")
 }
 
-// This section words the errors of a cancelled run that cannot reach its stored results, which its function may have to undo. The cause is a
-// rewind if all those results are its exceptions, and otherwise a deploy.
+// This section builds the errors of a cancelled run that cannot reach its stored results, which its function may have to undo. The cause is
+// a rewind if all those results are its exceptions, and otherwise a deploy.
 
 const terminateByHand = "If the run has effects that need undoing, undo them by hand. Then terminate the run."
 

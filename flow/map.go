@@ -283,8 +283,8 @@ func (p *mapCall) joinItems() error {
 	return errors.Join(err, ErrCancelled)
 }
 
-// This section stores and restores how many items of a Map have begun. Even a cancelled run must replay all begun items, or it could not undo
-// their effects.
+// This section stores and restores how many items of a Map have begun. Even a cancelled run must replay all begun items, or it could not
+// undo their effects.
 //
 // Each commit stores that count, but after a crash it may be too low, so the replay computes an upper bound. Each success lets one more
 // item begin: with a limit of 3 and 5 items that succeed from their checkpoints, at most 8 have begun. If a deploy adds a step to the

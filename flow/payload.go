@@ -183,7 +183,8 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 	droppedSignals := unread - len(r.Signals)
 	droppedReplies := requests - len(r.Requests)
 	if err == nil && droppedSignals+droppedReplies > 0 {
-		a.log.Warn("flow: dropped the unread signals or the replies of a full run", "run", r.ID, "signals", droppedSignals, "replies", droppedReplies)
+		a.log.Warn("flow: dropped the unread signals or the replies of a full run",
+			"run", r.ID, "signals", droppedSignals, "replies", droppedReplies)
 	}
 	return err
 }

@@ -238,8 +238,8 @@ func (r *timeRange) add(at time.Time) {
 	r.count++
 }
 
-// This section recognizes an update of the time zone data. It would otherwise look like a deploy that changes the schedule, and an engine that
-// starts between a time's old and new instant would repeat or skip that time.
+// This section recognizes an update of the time zone data. It would otherwise look like a deploy that changes the schedule, and an engine
+// that starts between a time's old and new instant would repeat or skip that time.
 
 // setZone stores the time zone of p in r. The zone is not part of the pending sleep, because a checkpoint or a stop ends that sleep while
 // the position still applies. A zero p, as in any run but a schedule's own, leaves r unchanged.

@@ -198,9 +198,9 @@ func (c *Context) blockIfSourceIsLost(w waitCall) {
 	}
 }
 
-// This section has the advice in the errors of Options.Strict and CheckReplay about a missed call. A replay cannot distinguish an added call
-// from a renamed one, so each remedy begins with the case to which it applies. No remedy suggests a plain rollback, because the old code
-// would then block the runs that have stored calls of the new code.
+// This section has the advice in the errors of Options.Strict and CheckReplay about a missed call. A replay cannot distinguish an added
+// call from a renamed one, so each remedy begins with the case to which it applies. No remedy suggests a plain rollback, because the old
+// code would then block the runs that have stored calls of the new code.
 
 const (
 	beginWithVersion = "begin the function with v := flow.Version(c, n) for a new version n"

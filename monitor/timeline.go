@@ -60,7 +60,8 @@ func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspect
 	}
 	if m.opts.Payload != nil {
 		s.Fields = nil
-		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}, maxShownEntryStepOrHeaderBytes)
+		payload := Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(raw)}
+		s.Nested = m.newPayloadView(payload, maxShownEntryStepOrHeaderBytes)
 	} else if len(nested) > 0 {
 		doc, _ := bson.Marshal(nested) // cannot fail: the values were just parsed
 		s.Nested = m.newPayloadView(Payload{Step, inspection.Summary.ID, inspection.Summary.DefinitionID, toExtendedJSON(doc)}, maxShownEntryStepOrHeaderBytes)

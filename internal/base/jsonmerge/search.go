@@ -102,7 +102,8 @@ func buildJSONPrunedToNode(n *node, key, value []byte, unprunedAncestorCount int
 				siblings = siblings[:min(maxItemsForLinearScan, len(siblings))]
 			}
 			for _, sibling := range siblings {
-				if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && (unprunedAncestorCount > 0 || len(sibling.value) <= maxExcerptSiblingBytes) {
+				isKept := unprunedAncestorCount > 0 || len(sibling.value) <= maxExcerptSiblingBytes
+				if p.startsWith('{') && sibling != n && !sibling.omitFromDecoding && isKept {
 					text = appendElement(text, sibling.quotedName, sibling.value)
 				}
 			}
