@@ -37,15 +37,18 @@ func (c *Context) HasCall(name string) bool {
 	defer c.endExclusiveUse()
 	a := c.activation
 	call := runformat.ParseCall(name)
-	names := []string{name}
+	var names []string // the names under which the call may be stored; nil if HasCall does not accept its kind
 	switch call.Kind {
 	case runformat.StepKind, runformat.ActionKind:
 		names = []string{runformat.StepCall(call.Name, 0), runformat.ActionKind.Call(call.Name), a.initial.currentCall(name)}
 	case runformat.ChildStartKind, runformat.ChildKind:
 		names = []string{runformat.ChildCall(call.Name, 0), runformat.ChildStartKind.Call(call.Name)}
-	case runformat.SleepKind, runformat.SelectKind, runformat.MapKind, runformat.NowKind, runformat.SignalKind:
+	case runformat.SleepKind, runformat.SelectKind, runformat.MapKind, runformat.SignalKind:
+		names = []string{name}
 	default:
-		names = nil
+		if call.Kind.IsValue() {
+			names = []string{name}
+		}
 	}
 	if names == nil || call.Name == "" || call.Kind == runformat.SignalKind && call.Wait < 1 {
 		c.blockIfInvalid("HasCall", invalid("name", `must name a call with its kind, as in "step NAME", "sleep NAME" or "signal NAME#1"`))
@@ -289,7 +292,7 @@ func (a *activation) newCallBefore(d dryRun, missed string) string {
 	}
 	for name, path := range d.reached {
 		// A deploy may add Version or Now anywhere, so a newer checkpoint of theirs does not show that d has passed the place of missed.
-		isAddable := name == runformat.VersionCall || runformat.ParseCall(name).Kind == runformat.NowKind
+		isAddable := name == runformat.VersionCall || runformat.ParseCall(name).Kind.IsValue()
 		if !isAddable && a.history.Get(name) != nil && a.seqOf(name) > a.seqOf(missed) && !path.isConcurrentWith(branch) {
 			return ""
 		}
@@ -307,6 +310,8 @@ func (r *run) hasReached(name string) bool {
 	_, hasState := r.Calls[name]
 	return hasState || isChildResult(name) || slices.ContainsFunc(r.Tickets, func(t ticket) bool { return t.Call == name })
 }
+
+// This section checks the stored values.
 
 // valueChecker makes an activation and its dry runs reject a stored value that would lose a JSON member when it is decoded, as after a
 // deploy has renamed a field. wholeValues remembers the values that lose nothing, so that each is checked only once. A valueChecker is safe

@@ -39,6 +39,9 @@ const (
 // Call returns the name of a call of this kind. name is the name or run ID that the workflow has passed.
 func (k CallKind) Call(name string) string { return string(k) + " " + name }
 
+// IsValue reports whether a call of this kind only stores a value, without a wait or an effect. A deploy may add such a call anywhere.
+func (k CallKind) IsValue() bool { return k == NowKind }
+
 // Bounds returns the range of the names that Call returns. The upper bound is exclusive.
 func (k CallKind) Bounds() (lower, upper string) { return k.Call(""), string(k) + "!" }
 
