@@ -49,9 +49,9 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 		// Do not resend a first commit while its batch is in flight. If the resend succeeded and the caller then deleted
 		// the execution, the batch's late insert would create it again.
 		mayResend := !inFlight || a.OldVersion > 0
-		round := resolveCtx // timeout is 0 once it has outgrown its maximum; each command still has its own
+		round := resolveCtx
 		cancel := func() {}
-		if timeout > 0 {
+		if timeout > 0 { // timeout is 0 once it has outgrown its maximum; each command still has its own
 			round, cancel = context.WithTimeout(resolveCtx, timeout)
 		}
 		applied, finalErr, err := s.tryResolveOutcome(round, h, a, mayResend, &seen)

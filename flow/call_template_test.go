@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"encoding/json"
 	"os"
 
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -13,15 +14,14 @@ var _ = hostname
 const hostnameKind runformat.CallKind = "hostname"
 
 // hostname returns the name of the host that first reached the call, on every replay.
-func hostname(c *Context, name string) (string, error) {
+func hostname(c *Context, name string) string {
 	c.beginCall()
 	defer c.endCall()
 	c.blockIfInvalid("Hostname", validateName("name", name))
 	cp := c.replayOrStoreValue(hostnameKind.Call(name), func() payload {
 		host, _ := os.Hostname()
-		value, err := encodeAs[string](c.activation.Engine, c.RunID(), "result", host, maxStepResultBytes)
-		c.blockIfInvalid("Hostname", err)
-		return value
+		text, _ := json.Marshal(host) // the library's own values are JSON with any Config.Codec
+		return payload{JSON: string(text)}
 	})
-	return decodeCallResult[string](c, cp, nil)
+	return decodeOrBlockRun[string](c, "the checkpoint "+cp.Name, cp.Data)
 }

@@ -114,6 +114,7 @@ func (c *Context) stopIf(err error) {
 	}
 }
 
+// blockIfInvalid does not return if err is set. It stops the branch, and the run stays blocked until a deploy corrects the named call.
 func (c *Context) blockIfInvalid(call string, err error) {
 	if err != nil {
 		c.stopIf(bugf("%s: %v", call, err))
@@ -214,6 +215,7 @@ func (c *Context) replayOrStoreValue(name string, choose func() payload) *checkp
 	return cp
 }
 
+// replayOrStoreNumber is replayOrStoreValue for an integer.
 func (c *Context) replayOrStoreNumber(name string, choose func() int) int {
 	cp := c.replayOrStoreValue(name, func() payload { return payload{JSON: strconv.Itoa(choose())} })
 	return decodeOrBlockRun[int](c, "the checkpoint "+name, cp.Data)

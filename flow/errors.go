@@ -143,8 +143,7 @@ const maxCodeBytes = 256
 // findCode returns the first Code in err. It rejects a code over maxCodeBytes, because the stored text is truncated, and could lose the end
 // of a long code.
 func findCode(err error) (code Code, _ error) {
-	errors.As(err, &code)
-	if len(code) > maxCodeBytes {
+	if errors.As(err, &code) && len(code) > maxCodeBytes {
 		return "", invalid("Code", fmt.Sprintf("must have at most %d bytes, got %d", maxCodeBytes, len(code)))
 	}
 	return code, nil

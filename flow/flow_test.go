@@ -1,6 +1,6 @@
 // Package flow_test has the black-box tests of package flow. Read the test in this file first; main_test.go has the fixture.
-// Each other file tests the source file with which its name begins. A file whose name ends in _internal_test.go belongs to package flow,
-// and needs no server.
+// Most other files test the source file with which their names begin. A file whose name ends in _internal_test.go belongs to package
+// flow, and needs no server.
 package flow_test
 
 import (
@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// This test uses each kind of call once. Read it first.
+// This test uses the main kinds of calls. Read it first.
 func TestWorkflowContinuesOnAnotherEngine(t *testing.T) {
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		charges := 0

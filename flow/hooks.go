@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -28,6 +29,11 @@ func init() {
 // engineControl implements runquery.Control and runquery.Signals for the command and the monitor, so that Engine need not export these
 // methods.
 type engineControl struct{ *Engine }
+
+var (
+	_ runquery.Control = engineControl{}
+	_ runquery.Signals = engineControl{}
+)
 
 func (engineControl) CheckSnapshot(id string, snapshot []byte) error {
 	_, err := decodeRun(id, snapshot)

@@ -505,6 +505,8 @@ func TestLimitQueuesARunAgainThatIsDueWithoutItsSlot(t *testing.T) {
 	}
 }
 
+// The tests below cover nudges and large numbers of runs.
+
 // nudgeDropper is a dialer that sends nudges to a collection that does not exist, where they do nothing. A cut connection
 // would also fail other commands. An engine's poll asks for its pass with the same update, so one passes after each poll.
 type nudgeDropper struct {

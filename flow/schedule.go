@@ -391,6 +391,8 @@ func (s *schedule) logSkipped(message string, times timeRange, key, runID string
 	}
 }
 
+// This section starts overdue runs.
+//
 // A schedule's own run needs a worker. If all workers are busy and their engine then stops, the next engine cannot tell that
 // the overdue times passed while an engine was running, and would skip them. So Run also starts overdue runs without a worker.
 // It does not do so with SkipOverlap, where only the lease holder may choose which run to start. Overdue times then count as missed.

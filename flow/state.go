@@ -341,7 +341,7 @@ func evictAnswers(requests []request, now func() time.Time) []request {
 	for i, q := range slices.Backward(requests) {
 		if q.IsAnswered() {
 			count++
-			size = size + requestOverheadBytes + len(q.Key) + len(q.Name) + len(q.Error) + q.Reply.Size()
+			size += requestOverheadBytes + len(q.Key) + len(q.Name) + len(q.Error) + q.Reply.Size()
 			if size > maxKeptAnswerBytes || count > minKeptAnswers && now().Sub(q.AnsweredAt) > minAnswerAge {
 				return append(slices.DeleteFunc(requests[:i+1], request.IsAnswered), requests[i+1:]...)
 			}

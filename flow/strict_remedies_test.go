@@ -364,6 +364,8 @@ func TestOnlyAPriceThatAStepHasReadSurvivesADeploy(t *testing.T) {
 	})
 }
 
+// The tests below cover strict runs that an operator has repaired.
+
 func TestStrictRunNeedNotReachTheExceptionsOfRewinds(t *testing.T) {
 	strictVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("tax"), s.charge("a"), s.step("mail"), awaitParcel)

@@ -78,8 +78,8 @@ func (r *run) enqueue(own ticket) {
 
 // admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. The map's value becomes ticket.IsRated.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
-	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
 	r.Tickets = append([]ticket{}, r.Tickets...)
+	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
 	if runformat.IsFinished(r.Status) {
 		r.dropTickets(ticket.IsWaiting)
 	}

@@ -234,8 +234,6 @@ func (r *run) otherWorkflowError(conflict error) error {
 	return fmt.Errorf("flow: the ID belongs to a run of workflow %q: %w", r.DefinitionID, conflict)
 }
 
-// This section delays a run until StartOptions.At.
-
 // beginOrDelay suspends a new run until its StartAt. If that time has come, it makes the run due, or queues it for a slot.
 func (r *run) beginOrDelay(ch *mongostore.Changes, now time.Time) {
 	if !r.StartAt.After(now) {

@@ -93,7 +93,7 @@ func countMessagesFittingInBatch(entries []encodedMessage) int {
 		for _, h := range e.handlers {
 			if e.orderingKey != "" {
 				keyQueues++
-				names = names + len(h) + len(e.orderingKey) + bsonStringOverheadBytes
+				names += len(h) + len(e.orderingKey) + bsonStringOverheadBytes
 			}
 		}
 		if i > 0 && (i == maxEventsPerAppendBatch || keyQueues > maxKeyedDeliveriesPerAppendBatch || max(ids, names) > maxIdentifierBytesPerAppendBatch) {

@@ -90,7 +90,7 @@ jobs:
           mongosh 'mongodb://127.0.0.1:27118/?directConnection=true&serverSelectionTimeoutMS=60000' \
             --eval 'rs.initiate({_id: "rs0", members: [{_id: 0, host: "127.0.0.1:27118"}]})'
           go test -short -timeout 30m -skip TestDatabaseStartsReplicaSetByDefault . ./tests/batching ./mongostoretest
-          go test -run Example ./flow
+          go test -run 'Example|CancelGuard|SnapshotBytes|OnlyAShutdown|RespectedAttempt|ChildTakesTheOutcome|WaitersPoll|OnlyAQuietEngine' ./flow
       - name: Test the removal of containers, with a fake docker command
         run: go test -run 'TestContainerIsRemoved|TestAdviceOnWindows' ./internal/testenv/mongod
 

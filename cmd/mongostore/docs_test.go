@@ -16,7 +16,7 @@ func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 	text, err := os.ReadFile("../../docs/command.md")
 	require.NoError(t, err)
 	for _, c := range subcommands {
-		require.Regexp(t, "`"+c.name+"[` ]", string(text))
+		require.Regexp(t, "(?m)^\\| [^|]*`"+c.name+"[` ]", string(text), "the first cell of a row must name the subcommand")
 	}
 	for _, v := range []any{
 		finding{}, monitorStarted{}, executionRow{}, pendingOrDeadEntry{}, executionDetails{}, eventDetails{}, changeResult{}, errorCauseCount{},

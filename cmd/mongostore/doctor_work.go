@@ -115,7 +115,7 @@ func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 		if x.useFlow {
 			singular = "run is"
 			plural = "runs are"
-			advice = advice + "; after a restore, first follow " + restoreProcedure
+			advice += "; after a restore, first follow " + restoreProcedure
 		}
 		x.addFinding(severityNote, pluralize(n, singular, plural)+" paused", advice)
 	}

@@ -95,7 +95,8 @@ func (g guard) allowsHost(header string) bool {
 
 func (g guard) hasPassword(r *http.Request) bool {
 	_, given, _ := r.BasicAuth()
-	got := sha256.Sum256([]byte(given)) // hashed, so that timing does not leak the length
+	// Compare hashes, so that timing does not leak the length.
+	got := sha256.Sum256([]byte(given))
 	want := sha256.Sum256([]byte(g.Password))
 	return g.Password == "" || subtle.ConstantTimeCompare(got[:], want[:]) == 1
 }

@@ -65,8 +65,8 @@ const maxIDsPerRead = 5000
 // readRunStates reads runs by ID. It fails if a shard is unavailable, because in a partial result that shard's runs would seem deleted and
 // lose their slots. If mustBeCurrent is set, it asks for a read that a former primary, whose data may be stale, cannot answer.
 func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]runState, error) {
-	// Take the time before the read. If it were taken after a slow read, a lease that was renewed meanwhile would seem to have expired.
 	runs := make(map[string]runState, len(ids))
+	// Take the time before the read. If it were taken after a slow read, a lease that was renewed meanwhile would seem to have expired.
 	now := s.now()
 	for ids := range slices.Chunk(ids, maxIDsPerRead) {
 		q := document.Query{Filter: document.AnyID(ids), Fields: runStateProjection, Hint: document.OnlyID}

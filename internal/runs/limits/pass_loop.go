@@ -73,8 +73,8 @@ func (loop *passLoop) run(ctx context.Context) error {
 			return nil
 		default:
 		}
-		l = nil
-		if p.isLimitCommitted { // without a commit, another process may have changed the limit unnoticed, so reload it
+		l = nil // without a commit, another process may have changed the limit unnoticed, so reload it
+		if p.isLimitCommitted {
 			l = p.limit
 		}
 	}

@@ -141,7 +141,7 @@ func (s *Store) generationsBetween(ctx context.Context, after, before Generation
 func (s *OrphanScanner) LoadProgress(doc bson.Raw, now time.Time) {
 	mark, hasMark := doc.Lookup("before").TimeOK()
 	fullAt, hasFullAt := doc.Lookup("full_at").TimeOK()
-	s.progress = (scanProgress{mark, fullAt})
+	s.progress = scanProgress{mark, fullAt}
 	if !hasMark || !hasFullAt || !s.progress.isValid(now) {
 		s.progress = scanProgress{}
 	}

@@ -170,7 +170,7 @@ func (s *Streams) answerPoll(requests []*pollRequest) {
 		for size := 0; n < len(requests) && size < maxPollBytes; n++ {
 			if id := requests[n].log.Run; !ids[id] {
 				ids[id] = true
-				size = size + 200 + 4*len(id)
+				size += 200 + 4*len(id)
 			}
 		}
 		err := s.answerInOneCommand(requests[:n])

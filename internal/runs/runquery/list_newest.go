@@ -121,9 +121,9 @@ func queriesAfterPosition(after listPosition, f Filter, kinds []string) (section
 	var known, unknown, earlierID bson.D
 	unknownSort := sort
 	if kinds != nil {
+		known = rawbson.Op("run.kind", rawbson.Op("$in", kinds))
 		// The filter unknown uses $not to match a missing run.kind. A comparison with null would double the number of index ranges, which
 		// could then exceed maxMergedIndexRanges.
-		known = rawbson.Op("run.kind", rawbson.Op("$in", kinds))
 		unknown = rawbson.Op("run.kind", rawbson.Op("$not", rawbson.Op("$gte", "")))
 		unknownSort = slices.Concat(rawbson.Op("run.kind", -1), sort)
 	}

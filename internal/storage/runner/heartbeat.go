@@ -86,9 +86,9 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 	}
 	for _, l := range leases {
 		h := st.heldLeases[l]
+		h.renewAt = now.Add(st.renewInterval())
 		// After a failure, this renewal may go to a former primary that never replies. Time out early enough to try again
 		// before the job is cancelled.
-		h.renewAt = now.Add(st.renewInterval())
 		if h.hasRenewalFailed {
 			timeout = min(timeout, max(h.cancelAt.Sub(now)/2, st.overdueRenewalAge()))
 		}

@@ -70,8 +70,8 @@ func (s *Suspects) tryReserveSlotForCrashRetry(now time.Time, item *Item, worker
 func (s *Suspects) pauseWorkToIsolateCrashSuspect(now time.Time, leaseFor time.Duration) {
 	p := &s.otherWorkPause
 	// Other work is paused for at most one lease duration in total; after that, new pauses have zero length.
-	// The total is reset after a long time without a pause.
 	p.spent += p.end.Sub(p.start)
+	// The total is reset after a long time without a pause.
 	if now.Sub(p.end) > finalAttemptTimeoutInLeasePeriods*leaseFor {
 		p.spent = 0
 	}
