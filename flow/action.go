@@ -25,7 +25,7 @@ type registeredAction struct {
 	opts StepOptions
 	do   func(ctx context.Context, runID string, input payload) (payload, error)
 	undo func(ctx context.Context, input, result payload) error
-	// checkValues returns a bug unless the functions can decode the stored values. result is nil if the action has no outcome.
+	// checkValues returns a bugError unless the stored input (in record) and result decode. result is nil if the action has no outcome.
 	checkValues func(a *activation, record, result *checkpoint) error
 }
 
@@ -123,8 +123,9 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 	return decodeCallResult[Out](c, cp, err)
 }
 
-// newActionStep returns the step that calls the action's do function. If the action's record (the checkpoint with its input) is already
-// stored, the step uses the registered name in that record instead of action, because a deploy may have changed the call since.
+// newActionStep returns the step that calls the do function of the action that is registered under the name action. If the step's record
+// (the checkpoint with its input) is already stored, the action named in that record is used instead, because a deploy may have changed the
+// call since.
 func (a *activation) newActionStep(name, action string) *step {
 	recordName := runformat.ActionKind.Call(name)
 	record := a.history.Get(recordName)
@@ -132,7 +133,7 @@ func (a *activation) newActionStep(name, action string) *step {
 		action = record.Action
 	}
 	s := &step{name: name, checkpointName: runformat.StepCall(name, a.initial.Resumes[name]), role: runformat.ActionRole, action: action}
-	if def := a.actionsByName[action]; def != nil { // only an action that has an outcome can be missing; see checkRegistrations
+	if def := a.actionsByName[action]; def != nil { // nil only if the action already has an outcome; see checkRegistrations
 		s.StepOptions = def.opts
 		s.fn = func(ctx context.Context) (payload, error) {
 			return def.do(ctx, a.initial.ID, a.history.Get(recordName).Data)
@@ -203,7 +204,7 @@ func Keep(c *Context) {
 	if len(steps) == 0 {
 		return
 	}
-	// Name the checkpoint after the last step. No stored Keep has that name, because steps holds only steps that are not kept yet.
+	// Name the checkpoint after the last step. No earlier Keep has used that name, because the steps already kept were removed above.
 	names, _ := json.Marshal(steps) // strings always encode
 	cp := &checkpoint{Name: runformat.KeepKind.Call(steps[len(steps)-1]), Kind: runlog.KindKeep, Data: payload{JSON: string(names)}}
 	cp.KeptSteps = steps
@@ -243,7 +244,8 @@ func openSteps(actions []runlog.Action) (steps []string) {
 	return steps
 }
 
-// resolveOpenActions undoes the open actions that the function's outcome does not keep. It returns the outcome with which the run ends.
+// resolveOpenActions undoes the open actions (those that have not failed, been kept or been undone) after the workflow function has
+// returned with o. If the function has succeeded, the actions that it has reached are kept. It returns the outcome with which the run ends.
 func (c *Context) resolveOpenActions(o outcome) outcome {
 	a := c.activation
 	steps := openSteps(a.actions())
@@ -303,7 +305,7 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 	a.logOutcome(a.view.latest(), o)
 }
 
-// undoActions carries out the run's stored decision, and returns the outcome in that decision.
+// undoActions undoes the actions that commitDecision has listed, newest first, and returns the outcome that was stored with the list.
 func (c *Context) undoActions() outcome {
 	a := c.activation
 	decision := a.view.latest().Undoing
@@ -333,7 +335,7 @@ func (c *Context) finishStep(s *step) *checkpoint {
 func (a *activation) newUndoStep(name string, record, result *checkpoint) *step {
 	call := runformat.UndoKind.Call(name)
 	s := &step{name: call, checkpointName: call, role: runformat.UndoRole, action: record.Action}
-	if def := a.actionsByName[record.Action]; def != nil { // only an action that is undone already can be missing
+	if def := a.actionsByName[record.Action]; def != nil { // nil only if the action is already undone; see checkRegistrations
 		s.StepOptions = def.opts
 		s.fn = func(ctx context.Context) (payload, error) { return payload{}, def.undo(ctx, record.Data, result.Data) }
 	}
@@ -341,7 +343,7 @@ func (a *activation) newUndoStep(name string, record, result *checkpoint) *step 
 	return s
 }
 
-// warnOfOpenActions logs the actions that Terminate has left. It is not rate-limited, so that no such run goes unreported.
+// warnOfOpenActions logs the actions that Terminate has left open. It is not rate-limited, so that no such run goes unreported.
 func (e *Engine) warnOfOpenActions(ctx context.Context, r *run) {
 	actions, err := e.checkpoints.ReadActions(ctx, r.ID, r.Status, &r.GenerationState)
 	if steps := openSteps(actions); len(steps) > 0 {

@@ -32,7 +32,7 @@ type activation struct {
 	initial *run // the run as the activation first loaded it; never changed
 	beganAt time.Time
 
-	hasDeletedOrphans bool // set before any branch starts
+	hasDeletedOrphans bool // deleteOrphans has succeeded; set before any branch starts
 
 	// These parts have locks of their own.
 	history          *runlog.History
@@ -41,7 +41,7 @@ type activation struct {
 	stream           *runlog.Writer
 	syncer           runSyncer
 	transactionSlots transactionSlots
-	values           *valueChecker // nil if lost members are ignored
+	values           *valueChecker // finds stored JSON members that decoding would lose; nil if that check is off
 
 	// The parts below share stateMu, so that a commit stores their states as of one instant.
 	stateMu       sync.Mutex
@@ -222,9 +222,9 @@ func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.calls.noteCheckpointLocked(cp)
 }
 
-// retryTransient repeats a command of the activation after a transient error, as during an election. Otherwise the error would end the
-// activation, which would lose the failed attempts that it has not committed yet. The retries end after at most half the default lease,
-// because a command also times out if a transaction has locked the run, and such a run would occupy the worker for the whole time.
+// retryTransient repeats a database command after a transient error, as during an election. Otherwise the error would end the activation,
+// and the failed attempts of steps that are not committed yet would be lost. The retries end after at most half the default lease. A
+// command also times out while a transaction has locked the run, and longer retries would occupy the worker until that transaction ends.
 func (a *activation) retryTransient(ctx context.Context, command func() error) error {
 	return mongox.RetryTransient(ctx, min(cmp.Or(a.opts.LeaseFor, runner.DefaultLeaseFor), runner.DefaultLeaseFor/2), command)
 }
@@ -269,7 +269,7 @@ func (r *run) isAtFirstWakeEvent() bool {
 }
 
 // loadState reads the checkpoints and restores the state of the calls. It reads them even if event.Attempt is 1, because earlier releases
-// reset that count during a shutdown. Steps may thus already have checkpoints, and would be repeated without the read.
+// reset that count during a shutdown. An apparent first delivery may thus follow completed steps, which must not be repeated.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
 		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {
@@ -329,8 +329,8 @@ func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
 	return o
 }
 
-// checkRegistrations returns a bug if this engine has not registered the run's workflow, or an action that may still need undoing. Such an
-// engine must not call the workflow function, because its code does not know of that action's effect and could not undo it.
+// checkRegistrations returns a bugError if this engine has not registered the run's workflow, or an action that may still need undoing. An
+// engine that lacks such an action must not call the workflow function, because it could not undo the action if the function failed.
 func (a *activation) checkRegistrations() error {
 	if a.workflowsByName[a.initial.DefinitionID] == nil && !a.initial.IsUndoing() {
 		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}
@@ -362,7 +362,7 @@ func unwindingCause() string {
 	return ""
 }
 
-// callerNames caches callerName, because every call of a workflow inspects its stack.
+// callerNames caches the results of callerName, because unwindingCause inspects the stack for every Step, Sleep or similar call.
 var callerNames sync.Map
 
 func callerName(returnAddress uintptr) string {

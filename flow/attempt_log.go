@@ -46,7 +46,7 @@ func (l *attemptLog) noteFailure(s *step) {
 	})
 }
 
-// noteRunning lists try as in progress, until end is called.
+// noteRunning lists the attempt as in progress, until the returned function is called.
 func (l *attemptLog) noteRunning(try *attempt) (end func()) {
 	now := l.activation.now()
 	l.activation.locked(func() {
@@ -84,7 +84,8 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 		f = stored
 	}
 	if f.Call == runformat.BlockedCall {
-		// Keep reporting the bug, as it may recur. But if the run only needed newer code, any attempt (l.running != nil) shows that it recovered.
+		// A bug has blocked the run. Keep reporting it, as it may recur. The exception is a run that only needed an engine with newer code (see
+		// toFailing): it has recovered once this activation has begun any attempt (l.running != nil).
 		if neededNewerCode := f.StuckAt.After(f.Since); !neededNewerCode || l.running == nil {
 			return f
 		}
@@ -104,7 +105,8 @@ func (l *attemptLog) longestFailingLocked(r *run, mayReachMore bool) (f runforma
 	return f
 }
 
-// toFailing describes a run that the bug e blocks. The run counts as stuck at once, or after a grace period if it only needs newer code.
+// toFailing returns the value of run.Failing for a run that e has blocked since the given time. The run counts as stuck at once, or after a
+// grace period if it only needs an engine with newer code.
 func (e *bugError) toFailing(since time.Time) runformat.Failing {
 	f := runformat.Failing{Call: runformat.BlockedCall, Since: since, StuckAt: since}
 	if e.needsNewerCode {
@@ -130,8 +132,9 @@ func (r *run) RunField(queue string) document.RunField {
 	return f.Encode()
 }
 
-// The watcher stores which attempts are in progress, so that Describe can show slow steps. The list is kept in the lease, and vanishes with
-// it. Storing the list by a commit instead would rewrite the whole run, and conflict with concurrent signals and cancellations.
+// The watcher (see startWatcher) stores a list of the attempts in progress, so that Describe can show slow steps. The list is kept in the
+// lease, and vanishes with it. Storing the list by a commit instead would rewrite the whole run, and conflict with concurrent signals and
+// cancellations.
 
 const (
 	minPublishedAttemptAge = time.Second
@@ -159,7 +162,7 @@ func (w *watcher) publishAttempts() error {
 	return err
 }
 
-// readAttempts returns the attempts that publishAttempts has stored for a run, except those of steps that have a checkpoint in ended.
+// readAttempts returns the attempts that publishAttempts has stored for a run. ended holds the run's checkpoints, whose steps are omitted.
 func (q *queue) readAttempts(ctx context.Context, stored *mongostore.Inspection, ended []*checkpoint) (all []Attempt, _ error) {
 	if stored.Summary.Status != runformat.Running || !stored.LeasedUntil.After(q.clock.Now()) {
 		return nil, nil

@@ -52,8 +52,8 @@ func (a *activation) cancellationOf(r *run) cancellation {
 	return cmp.Or(r.CurrentCancellation(), cancellation{At: cmp.Or(at, a.now()), ValidIn: r.Generation})
 }
 
-// markCancelled cancels r, unless it is cancelled already. If the run's timeout has expired before at, but no engine has noticed that yet,
-// the deadline counts as the time of the cancellation. The signals that were sent since the deadline then count as later than it.
+// markCancelled marks r as cancelled at the given time, unless it is cancelled already. If r's deadline had passed by then, unnoticed by
+// any engine, the deadline is stored as the time instead. Signals sent since the deadline then count as sent after the cancellation.
 func (r *run) markCancelled(at time.Time, reason string) {
 	if r.Cancel {
 		return
@@ -123,13 +123,14 @@ func withoutRepeatedCancel(message string) string {
 	return strings.Join(kept, "\n")
 }
 
-// This section builds the errors of a cancelled run that cannot reach its stored results, which its function may have to undo. The cause is
-// a rewind if all those results are its exceptions, and otherwise a deploy.
+// This section builds the errors that block a cancelled run whose replay cannot reach its checkpoints. The workflow function may have to
+// undo those calls. An error names a rewind as the cause if all those checkpoints are exceptions of the rewind (calls that it was asked to
+// keep), and otherwise a deploy.
 
 const terminateByHand = "If the run has effects that need undoing, undo them by hand. Then terminate the run."
 
-// keptCallsAhead returns the checkpoints that the dry run d has missed, oldest first, if all of them are unreached exceptions of a rewind.
-// Otherwise it returns nil. d must have guessed nothing.
+// keptCallsAhead returns the names of the checkpoints that the dry run d has missed, oldest first. It returns nil unless all of them are
+// exceptions of a rewind that no replay has reached since. d must be a dry run that invented no results.
 func (a *activation) keptCallsAhead(d dryRun) []string {
 	ahead := slices.DeleteFunc(slices.Collect(maps.Keys(a.history.All())), d.reached.has)
 	isExcepted := a.initial.unreachedExceptions()
@@ -140,8 +141,8 @@ func (a *activation) keptCallsAhead(d dryRun) []string {
 	return ahead
 }
 
-// rewindBug returns the error for a cancelled run that cannot get past obstacle, or nil unless a rewind is the cause.
-// causes.ParseDifference reads the error.
+// rewindBug returns the error for a cancelled run that cannot get past the call named by obstacle. It returns nil unless a rewind is the
+// cause. causes.ParseDifference parses the error's text.
 func (a *activation) rewindBug(obstacle, remedy string) (bug error) {
 	a.locked(func() {
 		ahead := a.dryRuns.keptCallsAhead
@@ -175,8 +176,9 @@ func (a *activation) childAheadBug(id string) error {
 	return bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", id)
 }
 
-// paymentAheadBug returns the error for a payment that the run would begin only in search of stored results. It asks for a check, because a
-// crash during a first attempt leaves no record.
+// paymentAheadBug returns the error for a payment (a step with its own IgnoreCancel) that a cancelled run would begin only in search of
+// stored results. The text asks the operator to check whether the payment was made, because a crash during a first attempt leaves no
+// record.
 func (a *activation) paymentAheadBug(s *step) error {
 	if bug := a.rewindBug(s.checkpointName, terminateByHand+" Check too that no crashed process has made the payment."); bug != nil {
 		return bug
@@ -213,7 +215,7 @@ func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
 
 // isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds the Version at
 // which the run was last marked clean. A boolean would not work, because earlier releases would execute steps without clearing it. Their
-// commits do raise Version, which invalidates the mark.
+// commits do raise Version, so that CleanVersion no longer matches.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
 		!r.IsQueuedInDoubt()
@@ -273,7 +275,8 @@ func (i *interruptions) registerAttempt(ctx context.Context, t *attempt) (_ cont
 	}
 }
 
-// interruptAttempts records cause unless it is nil. ErrRunEnded interrupts all attempts, and ErrCancelled only those with isCancellable.
+// interruptAttempts records cause unless it is nil, and then applies the recorded cause to the attempts in progress. ErrRunEnded cancels
+// the ctx of every registered attempt, and ErrCancelled only of those with isCancellable.
 func (i *interruptions) interruptAttempts(cause error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -305,7 +308,7 @@ func (c *Context) recordInterruption(s *step) {
 
 // This section turns StartOptions.Timeout into a cancellation.
 
-// startDeadline sets the run's deadline to from plus its timeout, unless it has a deadline already.
+// startDeadline starts the run's timeout at the given time, unless the run has no timeout or already has a deadline.
 func (r *run) startDeadline(from time.Time) {
 	if r.Timeout > 0 && r.Deadline.IsZero() {
 		r.Deadline = roundUpForTimer(from.Add(r.Timeout))

@@ -57,7 +57,8 @@ func startOrReplayChild[In, Out any](
 		c.blockIfInvalid(caller, invalid("w", "must be a workflow whose engine uses the same store"))
 	}
 	c.flushPipeline()
-	// A branch that yields before the start stores no state of this call, so startChild writes the lines only once it has passed that point.
+	// Hold back the undecided log lines. startChild writes them once the branch can no longer yield before the start. A branch that yields
+	// there stores no state of this call, so the next activation would write the lines again.
 	lines := c.log.takeUndecided()
 	started := c.replayCall(runformat.ChildStartKind.Call(id))
 	if started != nil && c.deliverCheckpointError(started, id) != nil {
@@ -107,7 +108,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
 		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
-			if state.Cancelled { // the activation that stored this state has written the lines
+			if state.Cancelled { // drop the log lines, which the activation that stored this state has written
 				c.log.takeUndecided()
 			}
 			c.log.writeUndecided()
@@ -233,8 +234,8 @@ func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 	return e.validateStartOptions("StartOptions", o)
 }
 
-// markChildResultsReached marks a child's result checkpoints as reached, and returns the latest one or nil. StartChild does this, and not
-// Child.Wait, which may come much later: a cancellation is delayed while the replay has yet to reach a stored checkpoint.
+// markChildResultsReached marks a child's result checkpoints as reached, and returns the latest one or nil. StartChild calls it, because
+// Child.Wait may come much later, and a cancellation is delayed for as long as the replay has not reached every stored checkpoint.
 func (c *Context) markChildResultsReached(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
@@ -301,7 +302,7 @@ func (r *run) hasAttachedChildNotDone(checkpoints map[string]*checkpoint) bool {
 	return false
 }
 
-// childSet is what an activation knows about the children of its run. Its methods are in the files child_*.go.
+// childSet is what an activation knows about the children of its run. Its methods are here and in child_cancel.go.
 type childSet struct {
 	activation      *activation
 	readMu          sync.Mutex  // held while results are read, so that the branches share one read
@@ -419,8 +420,8 @@ func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, sinc
 	return nil
 }
 
-// readResults reads the missing results of children. Each delivered result increments run.Wakeups, whose current value is wakeups. A result
-// that was already found missing at that value cannot have arrived since, and is not read again.
+// readResults reads the missing results of children. The argument is the current value of run.Wakeups, which grows when results are
+// delivered. A result that was already found missing at that value is not read again.
 func (s *childSet) readResults(wakeups int64) error {
 	a := s.activation
 	s.readMu.Lock()
@@ -539,7 +540,8 @@ type parentWake struct {
 	err      error
 }
 
-// share calls wake, or waits for another caller's call that has not begun yet. It returns the error of that call.
+// share calls wake once the parent's wake in flight, if any, has ended. If another caller is already waiting to do so, share does not call
+// wake, and returns the error of that caller's wake instead.
 func (all *parentWakes) share(ctx context.Context, parent generationID, wake func() error) error {
 	all.mu.Lock()
 	previous := all.latest[parent]
@@ -582,7 +584,7 @@ var errWakeAborted = errors.New("flow: the commit that wakes the parent has pani
 // A leftover is a child whose parent has been deleted. If a new run reuses the parent's ID, ChildID returns the same IDs again, so the new
 // run's children collide with the leftovers.
 
-// createChild is like queue.create, but replaces a finished leftover with the child's ID. An unfinished leftover blocks the run.
+// createChild is like queue.create, but replaces a finished leftover that has the child's ID. An unfinished leftover blocks the parent.
 func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	for {
 		fresh := *child // create changes its argument
@@ -599,8 +601,9 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 	}
 }
 
-// isLeftover reports whether a deleted run with this run's ID has started child. Each restart of a run raises Restarts, and only a deletion
-// resets it. So if another generation with at least this run's count has started child, that generation belongs to a deleted run.
+// isLeftover reports whether child was started by a deleted run that had this run's ID. Each restart of a run raises Restarts, and only a
+// deletion resets it. So this run's earlier generations all had a lower Restarts. If another generation with an equal or higher one has
+// started child, that generation belongs to a deleted run.
 //
 // Earlier releases record the count only in the suffix that ChildID appends. A run without StartedAt comes from a release that has no count
 // at all, so none of its children counts as a leftover.

@@ -14,7 +14,7 @@ import (
 // childCancellation is a request to cancel the attached children of one generation of a run.
 type childCancellation struct {
 	runformat.Family
-	cause        cancellation // the parent's, or zero
+	cause        cancellation // the time and reason of the parent's cancellation, or zero
 	beforeCancel func() error // optional; called before each child is cancelled, and an error leaves that child unchanged
 }
 
@@ -57,7 +57,7 @@ func (e *Engine) cancelChildren(ctx context.Context, f childCancellation, reason
 }
 
 // tryCancelChildren cancels the children directly from Cancel or Terminate. It ignores errors, because a worker later cancels the children
-// again, with retries. Relying on that alone would not suffice, because the children may be occupying all workers.
+// again, with retries. The direct attempt is still needed, because the children may be occupying all workers.
 func (e *Engine) tryCancelChildren(ctx context.Context, f childCancellation, reason cancelReason) {
 	if len(f.Queues) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, e.cfg.OpTimeout)
@@ -147,8 +147,9 @@ func (s *childSet) forbidResume() error {
 	})
 }
 
-// A process that has lost a run's lease may create an attached child just after the new lease holder has cancelled all children. The next
-// function makes the former holder cancel that child. In case that process crashes first, each new child also calls cancelIfParentEnded.
+// A process that has lost a run's lease may create an attached child just after the new lease holder has cancelled all children.
+// cancelAllIfRunEndedOrCancelled makes the former holder cancel that child. In case that process crashes first, each new child also calls
+// cancelIfParentEnded.
 
 // cancelAllIfRunEndedOrCancelled reloads the run, and cancels its attached children if the run has ended or is cancelled. err is the
 // activation's error. The check is skipped if the activation attached no child, or if it succeeded and did not see the run end.

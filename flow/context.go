@@ -154,7 +154,8 @@ func (c *Context) beginCall() {
 func (c *Context) resetForNewCall() {
 	c.resumableFailures = nil
 	c.ignoresCancel = false
-	// Reject a deferred call, such as a refund, during a panic. It would undo work that the run relies on once a deploy has fixed the bug.
+	// Reject a call that a deferred function makes during a panic, such as a refund. The panic only blocks the run. Once a deploy has fixed
+	// the bug, the run would continue as if the refunded charge still stood.
 	if cause := unwindingCause(); cause != "" {
 		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
 	}
@@ -232,7 +233,7 @@ func (c *Context) replayLatestResume(checkpointName func(string, int) string, ca
 	return name, c.replayCall(name)
 }
 
-// stampCheckpoint sets the time, seq and duration of a new checkpoint. since is when its call was first reached.
+// stampCheckpoint sets the time, sequence number and duration of a new checkpoint. The argument since is when the call was first reached.
 func (c *Context) stampCheckpoint(cp *checkpoint, since time.Time) *checkpoint {
 	cp.At = c.activation.now()
 	cp.Seq = c.activation.calls.reserveSeqs(1)
@@ -274,7 +275,8 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 	return stored
 }
 
-// deliverCheckpointError returns the error that a call reports for its checkpoint, or nil. step becomes StepError.Step.
+// deliverCheckpointError returns the error that a call reports for its checkpoint, or nil. For ErrCancelled, it also records that the
+// branch has received the cancellation. The argument step becomes StepError.Step.
 func (c *Context) deliverCheckpointError(cp *checkpoint, step string) error {
 	switch cp.Kind {
 	case runlog.KindError:
@@ -329,7 +331,7 @@ func decodeBug(subject string, cause error) error {
 		"members (docs/flow/deploys.md#changing-a-type).", subject, cause)
 }
 
-// missingResultBug returns a bug if cp is the checkpoint of a Do, which has no value for any type to decode.
+// missingResultBug returns a bugError if cp was stored by Do. Such a checkpoint has no value, so a Step cannot decode a result from it.
 func missingResultBug[T any](cp *checkpoint) error {
 	call := runformat.ParseCall(cp.Name)
 	if call.Kind != runformat.StepKind || cp.Data.JSON != "" || cp.Data.Binary != nil {
@@ -488,9 +490,9 @@ func hasAttempt(call callState) bool {
 // and so may have had an effect, or if the step has IgnoreCancel and has failed.
 func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
 
-// markReachedCallsLocked records in ReachedAt how many checkpoints the run had when a replay last reached a call, plus one so that 0 means
-// unset. If a deploy makes the replay miss that call, a cancelled run may make a limited number of extra calls to reach it again. The
-// checkpoints that were added since ReachedAt count against that limit.
+// markReachedCallsLocked updates ReachedAt in the calls that this replay has reached. ReachedAt is the run's number of checkpoints at that
+// time, plus one so that 0 means unset. If a deploy makes a later replay miss the call, a cancelled run may make a limited number of extra
+// calls to reach it again (see chooseExtraCalls). The checkpoints that were added since ReachedAt count against that limit.
 func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
 	for name, call := range calls {
 		// Freeze ReachedAt once the run is cancelled. Otherwise each replay would restart the count, and could delay the cancellation forever.

@@ -306,7 +306,8 @@ func (dr *dryRunner) planCancellation() *cancelPlan {
 	if dr.reachesAllToUndo(dryRun{}) {
 		return &cancelPlan{}
 	}
-	// Unless the code has changed, the first dry run reaches every checkpoint without a guess.
+	// First try a dry run that invents no results, and so stops each branch at its first step, wait or child without a checkpoint. It reaches
+	// every checkpoint, unless a deploy has changed the workflow or a rewind has kept later calls.
 	exact := dr.runDry(dryRunOptions{})
 	if exact.unreachedCount == 0 {
 		return &cancelPlan{callsToReach: exact.reached}

@@ -475,7 +475,8 @@ func (q *queue) updateInto(
 	return err
 }
 
-// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit.
+// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so
+// the records that are tied to r.Version (CleanVersion and TicketsRespected) are carried over to the next version.
 func (r *run) applyExternalChange(fn func() error) error {
 	wasClean := r.isClean()
 	err := fn()
@@ -503,8 +504,8 @@ func ignoreErrUnchanged(err error) error {
 // errOtherState ends an update of a run that has finished, or is not the expected run.
 var errOtherState = fmt.Errorf("%w: it has ended or was replaced", errUnchanged)
 
-// confirmIfEnded calls act, which loads or updates run id. If act returns ErrNotFound or errOtherState, a current read brings the primary's
-// commit point up to date, and act is called once more.
+// confirmIfEnded calls act, which loads or updates the run with the given ID. If act returns ErrNotFound or errOtherState, it may have read
+// stale data. confirmIfEnded then calls LoadCurrent, which brings the primary's commit point up to date, and calls act once more.
 func (q *queue) confirmIfEnded(ctx context.Context, id string, act func() error) error {
 	err := act()
 	if !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, errOtherState) {

@@ -73,14 +73,14 @@ type erasedRun struct {
 	id         string
 	parent     RunRef
 	version    int64         // 0 if the run has not been loaded
-	generation bson.ObjectID // tells the run from a later one with the same ID and version
+	generation bson.ObjectID // distinguishes the run from a later one with the same ID and version
 	isFinished bool
 	children   []*erasedRun
 }
 
 func (r *erasedRun) ref() RunRef { return RunRef{Queue: r.queue.name, ID: r.id} }
 
-// identify loads the run, and records the state in which it may be erased.
+// identify loads the run, and fills in r. Erase later deletes the run only if nothing else has changed its version or generation.
 func (r *erasedRun) identify(ctx context.Context) error {
 	stored := new(run)
 	if err := r.queue.runs.Load(ctx, r.id, stored); err != nil {
@@ -207,7 +207,8 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, ge
 	for _, r := range candidates {
 		q, err := e.queueNamed(r.parent.Queue)
 		if err == nil {
-			// Check only whether r's parent exists. If it does, it is another run that has reused the deleted child's ID.
+			// CheckPause serves only to learn whether r's parent exists. If so, that parent is another run that has reused the deleted child's
+			// ID.
 			_, _, err = q.leases.CheckPause(ctx, r.parent.ID)
 		}
 		if errors.Is(err, mongostore.ErrNotFound) {
@@ -220,8 +221,8 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, ge
 	return err
 }
 
-// loadAndCheck returns the whole run, or an error unless r may be erased. It first identifies r if r is the root of the tree. Because that
-// precedes the check, a run that is resumed after the check has a newer version, and detachCheckpoints fails.
+// loadAndCheck returns the whole run, or an error unless r may be erased. If r is the root of the tree, it first calls identify. The
+// version is thus always recorded before the check, so that detachCheckpoints fails if the run is resumed after the check.
 func (r *erasedRun) loadAndCheck(ctx context.Context) (*run, error) {
 	if r.version == 0 {
 		if err := r.identify(ctx); err != nil {

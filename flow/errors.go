@@ -149,7 +149,7 @@ func findCode(err error) (code Code, _ error) {
 	return code, nil
 }
 
-// The code is stored as a prefix of the text, because earlier releases pass only the text from a child to its parent.
+// A Code is stored as a prefix of the failure's text, because earlier releases pass only the text from a child to its parent.
 const (
 	beforeCode = "[flow code "
 	afterCode  = "] "
@@ -164,8 +164,8 @@ func encodeFailure(code Code, text string) string {
 	return toStorableText(text)
 }
 
-// encodeError is like encodeFailure, with the code in err. An invalid code does not block the run, because each retry of the blocked run
-// would repeat a step that has failed for good.
+// encodeError is like encodeFailure, with the Code that err wraps. An invalid Code is reported in the text. It does not block the run,
+// because each retry of the blocked run would repeat a step that has failed for good.
 func encodeError(err error, text string) string {
 	code, invalidCode := findCode(err)
 	if invalidCode != nil {

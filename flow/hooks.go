@@ -125,7 +125,8 @@ func (cronSupport) BlockIf(c *Context, err error) { c.blockIfInvalid("cron", err
 // savedRuns serves mongostoretest.SaveRuns and CheckRuns, whose package lists its methods in an interface.
 type savedRuns struct{ *Engine }
 
-// savedRun is a run in a file of mongostoretest.SaveRuns. Users commit those files, so members are only added, as in the database.
+// savedRun is a run in a file of mongostoretest.SaveRuns. Users keep those files in version control, so JSON members may be added, but
+// never renamed or removed.
 type savedRun struct {
 	Snapshot    run               `json:"snapshot"`
 	Checkpoints []savedCheckpoint `json:"checkpoints"`

@@ -281,7 +281,8 @@ func (e ticketAdmitter) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// nudgeLimitsIfChanged nudges each limit whose tickets in a run differ between before and after, unless the commit certainly failed.
+// nudgeLimitsIfChanged asks limits to assign their slots without waiting for a poll. before and after are a run's tickets around a commit,
+// and only the limits whose tickets differ are asked. It does nothing if the commit certainly failed.
 func (q *queue) nudgeLimitsIfChanged(h *mongostore.Header, before, after []ticket, commitErr error) {
 	if slices.Equal(before, after) || commitErr != nil && !errors.Is(commitErr, mongostore.ErrUnknownOutcome) {
 		return

@@ -29,8 +29,9 @@ type logMode int
 const (
 	logNothing logMode = iota // an earlier activation has executed this code
 	logAtOnce
-	// logIfNextCallIsNew applies if the previous call does not show whether this code has run. For example, a child stores its result itself,
-	// and the parent does not record that it has read that result.
+	// logIfNextCallIsNew holds lines back as undecided, and writes them only if no activation has reached the branch's next call before. It
+	// applies if the previous call does not show whether an earlier activation has executed the code after it. For example, a child stores
+	// its result itself, and the parent does not record that it has read that result.
 	logIfNextCallIsNew
 )
 
@@ -52,7 +53,8 @@ func (a *activation) logModeAfter(cp *checkpoint) logMode {
 	return a.logModeInReplay()
 }
 
-// logModeInReplay returns the mode for code that an earlier activation has reached. A crash or a panic may have ended that code early.
+// logModeInReplay returns the mode for workflow code that an earlier activation has reached. After a crash or a panic, that activation may
+// not have written all the lines.
 func (a *activation) logModeInReplay() logMode {
 	if !a.clean.beganClean || strings.HasPrefix(a.initial.Blocked.Error, "panic: ") {
 		return logIfNextCallIsNew

@@ -92,7 +92,7 @@ func (e *Engine) purge(ctx context.Context, now time.Time) error {
 	return nil
 }
 
-// orphanScan holds the times of the purge that a scan follows.
+// orphanScan is a pending scan for checkpoints whose run is gone. It holds the time and the cutoff of the purge that has asked for it.
 type orphanScan struct{ now, cutoff time.Time }
 
 // scanForOrphansIfPending completes the hourly cleanup. After an error, the next purge asks for another scan.
@@ -133,7 +133,8 @@ func (e *Engine) beginOrphanScan(ctx context.Context) (await func() error) {
 	}
 }
 
-// finishedRunsCountInterval is how often the stored counts of finished runs are updated. A monitor must read the newer runs one by one.
+// finishedRunsCountInterval is how often the stored counts of finished runs are updated. A monitor must read each run that the counts do
+// not include yet.
 const finishedRunsCountInterval = time.Minute
 
 // updateMonitorDataUntilDone builds the optional indexes, and periodically updates the stored counts of finished runs. After

@@ -51,7 +51,7 @@ type mapCall struct {
 	itemFunc   func(branch *Context, i int) error
 	events     chan mapItemEvent // buffered for two events per running item, so that no item blocks on a send
 
-	runformat.MapState         // the stored state; its Begun also counts the items that earlier activations began
+	runformat.MapState         // the stored state; its field Begun includes the items that earlier activations began
 	isBegunCountExact     bool // true if no crashed process can have begun more than Begun items
 	begunBeforeActivation int  // the value of Begun when this activation reached the call
 
@@ -81,8 +81,9 @@ type mapItem struct {
 	err             error
 }
 
-// mapItemEvent reports that an item has ended, or has reached its first call without a checkpoint. Until Map has handled the event, it
-// counts in branchSet.working. Otherwise that count could reach zero, which suspends the run, before Map has begun the next item.
+// mapItemEvent reports that an item has ended, or has reached its first call without a checkpoint. Until Map has handled the event, the
+// event counts as a working branch in branchSet.working. Otherwise that count could reach zero, which suspends the run, before Map has
+// begun the next item.
 type mapItemEvent struct {
 	item     *mapItem
 	hasEnded bool
@@ -296,8 +297,8 @@ func (c *Context) newMapCall(name string, count, limit int) *mapCall {
 	a := c.activation
 	p := &mapCall{caller: c, name: name, totalItems: count}
 	p.isBegunCountExact = a.clean.beganClean && a.history.Get(name) != nil
-	// Count the next call as an unresolved attempt, so that the run is not marked clean if the branch stops in it. Otherwise the next replay
-	// would find a clean run with a stored limit and no MapState, and conclude that all items have begun.
+	// Count storing the limit as an unresolved attempt, so that the run is not marked clean if the branch stops during that write. Otherwise
+	// the next replay would find a clean run with a stored limit and no MapState, and conclude that all items have begun.
 	a.clean.addUnresolvedAttempts(1)
 	firstLimit := c.replayOrStoreNumber(name, func() int { return limit })
 	a.clean.addUnresolvedAttempts(-1)
@@ -356,7 +357,7 @@ func (m mapStates) applyLocked(r *run) {
 	}
 }
 
-// origin returns the place of the current call. In a Map, it includes how many items have begun.
+// origin returns the branch of the current call, for its checkpoint. In a Map, it adds the Map's name and how many items have begun.
 func (c *Context) origin() runformat.Origin {
 	o := runformat.Origin{Branch: string(c.path)}
 	if i := c.mapItem; i != nil {
@@ -366,8 +367,9 @@ func (c *Context) origin() runformat.Origin {
 	return o
 }
 
-// checkLeaseOncePerMapItem checks the lease before an item's first side effect, and stores the Map's limit if a deploy raised it. Otherwise
-// a process that lost the lease could begin an item that its successor misses, and so never undoes. Flush the pipeline first.
+// checkLeaseOncePerMapItem checks the lease before an item's first side effect. Otherwise a process that has lost the lease could begin an
+// item that the new lease holder misses, and so never undoes. It also stores the Map's limit if a deploy has raised it. The caller must
+// flush the pipeline first.
 func (c *Context) checkLeaseOncePerMapItem() {
 	i := c.mapItem
 	if i == nil || i.hasCheckedLease.Load() {

@@ -67,7 +67,8 @@ func (c *Context) resumableCalls(err error) (calls []stepOrChildRef) {
 	return slices.Compact(calls)
 }
 
-// rootCauses returns the errors in err's tree that wrap no other. A StepError is one of them despite its Code, so that Resume finds it.
+// rootCauses returns the errors in err's tree that wrap no other. A StepError counts as one even if it wraps a Code, so that resumableCalls
+// finds it.
 func rootCauses(err error) (all []error) {
 	if _, ok := err.(*StepError); ok {
 		return []error{err}
@@ -120,7 +121,7 @@ func (a *activation) commitOutcome(o outcome) error {
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
-			if bug == nil && r.Blocked.Pending { // a held wait has blocked the run; see applyFinalProgress
+			if bug == nil && r.Blocked.Pending { // GuardSignals has held a wait, which blocks the run; see applyFinalProgress
 				a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
 			}
 			a.afterCommit(&r, finished, o)
@@ -146,7 +147,8 @@ func (a *activation) commitOutcome(o outcome) error {
 }
 
 // applyOutcome writes the activation's progress into r, and then finishes, continues, reactivates or suspends r, depending on o and bug.
-// finished is nil unless the run has ended. It differs from r if the run starts over.
+// The result finished is the run as it ended, or nil if it has not ended. If unread signals start the run over, r becomes the new run, and
+// finished is a copy of the old one.
 func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Changes, o outcome, bug *bugError) (finished *run, _ error) {
 	isDue, isClean := a.applyFinalProgress(r, o, bug)
 	switch {
@@ -164,7 +166,7 @@ func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Ch
 	return nil, nil
 }
 
-// applyFinalProgress writes the state of all parts into r. isDue reports whether the run needs another activation at once.
+// applyFinalProgress writes the activation's state into r. isDue reports whether the run needs another activation at once.
 func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue, isClean bool) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -191,7 +193,8 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	if bug != nil {
 		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
-	// Unlike a bug, a held wait has stopped no other branch. Those keep their tickets, because one of them may still read the signal.
+	// A wait that GuardSignals holds blocks the run too. Unlike a bug, it has stopped no other branch. The other branches keep their tickets,
+	// because one of them may still read the signal that holds the wait.
 	if heldWait != nil && bug == nil && !isDue {
 		r.Blocked = a.blockedState(heldWait)
 		r.Failing = heldWait.toFailing(r.Blocked.Since)
@@ -260,7 +263,7 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	r.dropTickets(func(ticket) bool { return true })
 }
 
-// blockedState returns the retry state after one more activation that met a bug.
+// blockedState returns the new value of run.Blocked after this activation has met a bug. It counts one more attempt, and sets the backoff.
 func (a *activation) blockedState(bug *bugError) callState {
 	now := a.now()
 	before := a.initial.Blocked
