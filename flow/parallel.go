@@ -131,7 +131,8 @@ func (s *branchState) join(branch branchState) {
 	}
 }
 
-// branchPath identifies a branch by a "<call>.<branch>/" for each Parallel that leads to it. The function itself has an empty path.
+// branchPath identifies a branch. It has one "<call>.<branch>/" for each enclosing Parallel, ForEach or Map, so "0.2/" is the third branch
+// of the first such call. The function itself has an empty path.
 type branchPath string
 
 // isConcurrentWith reports whether the paths lead into different branches of one Parallel.
@@ -157,7 +158,7 @@ type branchSet struct {
 
 	mu *sync.Mutex // points to activation.stateMu, which guards the fields below
 	branchActivity
-	changed         chan struct{}    // closed by wakeParked; nil until a branch asks for it
+	changed         chan struct{}    // closed by wakeParked; nil until the next nextChangeChannel
 	evictedByReason [2]chan struct{} // indexed by parkReason, and closed by evictParked; nil until a branch parks
 	hasYielded      bool             // a branch stopped although it could have continued
 }
@@ -173,7 +174,7 @@ type branchActivity struct {
 	earliestEvictedDeadline time.Time
 	// attemptsBeforeEviction counts the running attempts that began before any branch was evicted.
 	attemptsBeforeEviction  int
-	hasAttemptSinceEviction bool // an attempt has begun or ended since the branches in a wait were evicted
+	hasAttemptSinceEviction bool // an attempt has begun or ended since evictParked(parkedInWait)
 }
 
 type parkReason int
@@ -193,7 +194,8 @@ func newBranchSet(ctx context.Context, stateMu *sync.Mutex) branchSet {
 
 func (b *branchSet) hasShutdownBegun() bool { return isClosed(b.shutdownBegun) }
 
-// trackAttemptForEviction counts a step's attempt until end is called. Evicted branches restart only after earlier attempts have ended.
+// trackAttemptForEviction counts a step's attempt as running until the caller calls end. The watcher restarts evicted branches only after
+// the attempts that began before the eviction have ended.
 func (b *branchSet) trackAttemptForEviction() (end func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -219,7 +221,7 @@ func (b *branchSet) addWorking(n int) {
 	}
 }
 
-// addBranchesInsideCalls notes that a working branch has entered or left a call.
+// addBranchesInsideCalls notes that a working branch has entered a call (n is 1) or left one (n is -1).
 func (b *branchSet) addBranchesInsideCalls(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -260,7 +262,9 @@ func getOrMakeChannel(c *chan struct{}) chan struct{} {
 	return *c
 }
 
-// park parks the branch until changed is closed or the deadline until, if any, has come. It reports false if the branch must stop instead.
+// park blocks the branch as awaitChange does, and meanwhile counts it as parked instead of working. If no other branch works, the
+// activation winds down. park reports false if the branch must stop, because the activation is ending or the watcher has evicted the
+// branch.
 func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var evicted <-chan struct{}
@@ -281,7 +285,8 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 	return c.awaitChange(changed, evicted, until)
 }
 
-// awaitChange blocks until changed is closed or the deadline, if any, comes. It reports false if the branch must stop. evicted may be nil.
+// awaitChange blocks until the channel changed is closed or the deadline passes. A zero value for until means no deadline. It reports false
+// if the branch must stop instead, because the activation is ending or the channel evicted is closed. That channel may be nil.
 func (c *Context) awaitChange(changed, evicted <-chan struct{}, until time.Time) (continues bool) {
 	a := c.activation
 	var due <-chan time.Time
@@ -363,8 +368,9 @@ func (c *Context) yieldIfDue() {
 	}
 }
 
-// mayBeginStepOrChild reports whether the branch may begin an attempt or start a child now. If the run is paused, it waits for a change and
-// reports false, and the caller must check the run again. If the activation is ending, it stops the branch.
+// mayBeginStepOrChild reports whether the branch may begin an attempt or start a child now. If the run is paused, it parks the branch until
+// the channel changed is closed, and reports false. The caller must then check the run again. If the activation is ending, it stops the
+// branch.
 func (c *Context) mayBeginStepOrChild(changed <-chan struct{}) bool {
 	a := c.activation
 	if isClosed(a.branches.windingDown) {
@@ -401,9 +407,9 @@ func (c *Context) restartActivation() {
 	c.yield()
 }
 
-// startWatcher starts the background work of a long activation. That work lasts until stop is called. For example, one branch may execute a
-// slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting branch gets its signal. It
-// also enforces the run's deadline, and regularly commits the progress.
+// startWatcher starts the watcher, a goroutine that does the background work of a long activation until the caller calls stop. For example,
+// one branch may execute a slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting
+// branch gets its signal. The watcher also enforces the run's deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), a.maxWatchInterval)
 	quit := make(chan struct{})
@@ -465,7 +471,8 @@ func (w *watcher) tick() (err error) {
 	if counts.parked > 0 && isOutsideCalls || counts.parked > awaitingSlots && stuckAfter > 0 && stillFor > stuckAfter {
 		w.runAtEviction = cmp.Or(w.runAtEviction, w.view.latest())
 		w.branches.evictParked(parkedInWait)
-		// Evict branches that wait for a retry or a slot only if no call is executing. Otherwise they could not go on until a slow step returned.
+		// Evict branches that wait for a retry or a slot only if no call is executing. Evicted branches restart in the next activation, so a slow
+		// step in another branch would delay them until it returned.
 		if isOutsideCalls {
 			w.branches.evictParked(parkedForBackoffOrSlot)
 		}

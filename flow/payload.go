@@ -24,7 +24,8 @@ const (
 	maxUnreadSignals      = 1000
 )
 
-// encode encodes v with Config.Codec, for the run with the given ID. An error matches ErrInvalid, and has field as its Field.
+// encode encodes v with Config.Codec, for the run with the given ID. An error matches ErrInvalid, and its Field is the argument field, such
+// as "result".
 func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
 	defer func() {
 		if p := recover(); p != nil { // a step that panics is retried, so a panic in the codec would repeat a successful step forever
@@ -116,7 +117,7 @@ func (e *Engine) decode(p payload, v any) error {
 	return errors.New("no value is stored")
 }
 
-// decodeStored is like decode, but returns ErrDamaged for the given field of the run.
+// decodeStored is like decode, but its error is a DamagedError that names the run and the given field.
 func (e *Engine) decodeStored(id, field string, p payload, v any) error {
 	if err := e.decode(p, v); err != nil {
 		return &mongostore.DamagedError{ExecutionID: id, Field: field, Reason: "cannot be decoded: " + err.Error()}
@@ -190,7 +191,8 @@ func (a *activation) commitShrinkingIfTooLarge(ctx context.Context, r *run, ch m
 }
 
 const (
-	// maxUnpackedSnapshotBytes is the threshold of packIfNearlyFull. It leaves 2 MiB of the document for signal keys, labels and a lease.
+	// maxUnpackedSnapshotBytes is the encoded size of a run above which packIfNearlyFull packs it. It leaves 2 MiB of the document for signal
+	// keys, labels and a lease.
 	maxUnpackedSnapshotBytes = 14 << 20
 	// minInputBytesForPacking is the input size below which packIfNearlyFull skips the cost of encoding a run to measure it.
 	minInputBytesForPacking = 1 << 20

@@ -9,8 +9,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A payment is a step with its own IgnoreCancel. Only the workflow function can undo it, so a deploy that makes the function miss the step
-// also loses the refund. This file reports such steps. It does not block the run, because the deploy may have removed the step on purpose.
+// A payment is a step that sets IgnoreCancel in its own StepOptions, not through Options.Step. Only the workflow function can undo a
+// payment. If a deploy keeps the function from reaching a charge that it has made, the refund is lost too. This file reports such steps. It
+// does not block the run, because the deploy may have removed the step on purpose.
 
 // storedRole returns the role with which the named step was stored, and whether the step is known to have had an attempt.
 func (a *activation) storedRole(name string) (_ runformat.StepRole, hasBegun bool) {
@@ -45,7 +46,8 @@ func (a *activation) unreachedStepsLocked(roles ...runformat.StepRole) (steps []
 
 const maxUnreachedPayments = 100
 
-// applyUnreachedPaymentsLocked adds the payments that the function has missed to r, and removes those that it has reached after Resume.
+// applyUnreachedPaymentsLocked updates r.UnreachedPayments. It adds the begun payments that this replay has not reached, and removes those
+// that the function has reached since they were listed, as after Resume.
 func (a *activation) applyUnreachedPaymentsLocked(r *run) {
 	all := maps.Clone(r.UnreachedPayments)
 	maps.DeleteFunc(all, func(step string, generation bson.ObjectID) bool {
@@ -69,8 +71,8 @@ func (a *activation) unreachedActionsLocked() (steps []string) {
 	return steps
 }
 
-// logOutcome logs the payments and actions that the function did not reach before it returned o, and the failed steps that the status
-// CANCELLED would hide. It bypasses the rate-limited logger, because an operator must check each such run.
+// logOutcome logs the payments and actions that the function did not reach before it returned. It also logs the failed steps that the
+// status CANCELLED would hide. It bypasses the rate-limited logger, because an operator must check each such run.
 func (a *activation) logOutcome(r *run, o outcome) {
 	var payments, actions []string
 	var unreached int

@@ -84,7 +84,8 @@ const (
 	maxOrphans     = 2 * maxKeptPeriods // caps run.Orphans; if deletions keep failing, the hourly cleanup deletes the older generations
 )
 
-// endPeriod prepares r for a switch to the generation next. It keeps r's latest r.KeepPeriods periods, and adds the others to r.Orphans.
+// endPeriod adds the current period to r.EndedPeriods. next is the generation that will follow it. Only the latest r.KeepPeriods periods
+// stay in that list. The generations of the others go to r.Orphans, so that their checkpoints are deleted.
 func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now time.Time) {
 	period := runformat.EndedPeriod{
 		Number: r.PeriodNumber(), Generation: r.Generation, Next: next, StartedAt: r.periodStartedAt().UTC(), EndedAt: now,
@@ -101,10 +102,12 @@ func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now
 }
 
 // inputKeeper stores the input of a period just before the commit that ends the period, so that a crash cannot lose the input. Use one
-// for all tries of that commit. A large write in each try could lose the race against the run's signals forever.
+// inputKeeper for all tries of that commit, so that it writes the input only once. If each try repeated that large write, a run that gets
+// frequent signals could change during every try, and the commit would never succeed.
 type inputKeeper struct{ storedFor bson.ObjectID }
 
-// keep stores the input of before, if the change from before to after ends a period and keeps it.
+// keep stores before.Input if the change to the run ends a period and keeps that period. The arguments before and after are the run without
+// and with that change.
 func (k *inputKeeper) keep(ctx context.Context, q *queue, before, after *run) error {
 	i := len(after.EndedPeriods) - 1
 	if i < 0 || after.EndedPeriods[i].Generation != before.Generation || k.storedFor == before.Generation {

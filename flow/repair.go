@@ -33,7 +33,7 @@ func (e engineControl) Preview(ctx context.Context, args runquery.Repair) (runqu
 	return p.preview, err
 }
 
-// maxRepairTries lets a repair outlast other commits, such as signals, which a pause does not stop.
+// maxRepairTries limits how often a repair is tried if other commits conflict with it. Even a paused run changes, as when it gets a signal.
 const maxRepairTries = 10
 
 func (e engineControl) Repair(ctx context.Context, args runquery.Repair, token string) error {
@@ -112,7 +112,8 @@ func (p *repair) commit(ctx context.Context, r *run, ch mongostore.Changes) erro
 	return err
 }
 
-// currentCall returns the call to which a checkpoint belongs: a step under its name after all resumes, or the start of a child.
+// currentCall maps a checkpoint's name to the current name of its call. For a step or an action, that is the name of the step after its
+// latest Resume. For a child's result, it is the name of the child's start. Any other name is returned unchanged.
 func (r *run) currentCall(name string) string {
 	switch call := runformat.ParseCall(name); call.Kind {
 	case runformat.StepKind, runformat.ActionKind:
@@ -229,7 +230,7 @@ func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 			return err
 		}
 	}
-	stored, err := p.checkpoints.Insert(ctx, p.history.ID, cp) // for a repeat, this waits until the checkpoint is durable
+	stored, err := p.checkpoints.Insert(ctx, p.history.ID, cp) // if cp is already stored, this waits until it is durable
 	if err != nil {
 		return err
 	}
@@ -238,7 +239,7 @@ func (p *repair) wakeAndInsert(ctx context.Context, cp *checkpoint) error {
 
 func (p *repair) checkSameOutcome(stored, cp *checkpoint) error {
 	isSame := reflect.DeepEqual(stored.Data, cp.Data)
-	if !isSame && cp.Data.Binary != nil { // a Codec that encrypts returns other bytes each time
+	if !isSame && cp.Data.Binary != nil { // compare the decoded values, because a Codec that encrypts returns different bytes each time
 		a := reflect.New(reflect.TypeOf(p.args.Result)).Interface()
 		b := reflect.New(reflect.TypeOf(p.args.Result)).Interface()
 		isSame = p.decode(stored.Data, a) == nil && p.decode(cp.Data, b) == nil && reflect.DeepEqual(a, b)

@@ -40,7 +40,8 @@ func (w *Workflow[In, Out]) SignalWithStart(
 	return w.startOrReplace(ctx, fresh, &s, key)
 }
 
-// startOrReplace stores fresh as a new run, unless an unfinished run has its ID. In either case, it adds the signal s if s is not nil.
+// startOrReplace stores the run fresh, replacing any finished run with its ID. It keeps an unfinished run with that ID instead. In either
+// case, it adds the signal s if s is not nil.
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e := w.engine
 	r := new(run)
@@ -100,8 +101,8 @@ func (e *Engine) warnIfReplacedRunFailed(replaced mongostore.Header) {
 	}
 }
 
-// replaceRun overwrites r, which is finished or not stored yet, with fresh. It keeps r's stream, ended periods and unread signals from
-// SignalWithStart.
+// replaceRun overwrites r, which is finished or not stored yet, with the new run fresh. It keeps r's stream, its ended periods, and those
+// unread signals that SignalWithStart has sent.
 func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes, fresh *run) error {
 	old := *r
 	stream, err := e.checkpoints.ContinueLog(ctx, old.ID, old.Stream)
@@ -178,7 +179,8 @@ func (r *run) clearSignalStartFlags() {
 }
 
 // recordLastSignalAtRestart saves the number of the last signal from SignalWithStart as a run begins, so that signalsOfNextRun can
-// recognize newer ones. Later ordinary signals do not count, or a reply to each failed run could make the next one start over too.
+// recognize newer ones. It ignores later ordinary signals. Otherwise a run could read a service's reply to its failed predecessor, count
+// that as progress, and start over too.
 func (r *run) recordLastSignalAtRestart() {
 	for _, s := range r.Signals {
 		if isDecodableStartSignal(s) {
@@ -190,8 +192,8 @@ func (r *run) recordLastSignalAtRestart() {
 // This section handles a signal from SignalWithStart that arrives just before its run ends. The commit that finishes the run also replaces
 // it, as SignalWithStart would have done just after the end.
 
-// signalsThatWouldLoop returns the highest signal number that must not make r start over, or 0 if any unread signal may. There is one
-// result for a function that has returned, and one for a function that has failed.
+// signalsThatWouldLoop returns the signal number up to which unread signals must not make r start over, or 0 if any unread signal may do
+// so. afterFailure applies if the workflow function has failed, and afterReturn if it has ended in another way.
 //
 // The signals that r had at its start cause no restart if r has read no signal at all. After a failure, r must have read one of those
 // initial signals, so that each restart leaves fewer of them. Otherwise a run that charges a card, reads the payment service's reply and
@@ -221,7 +223,8 @@ func (a *activation) signalsOfNextRun(r *run, status string) []signal {
 	return nil
 }
 
-// finishOrStartOver finishes r, and returns the finished run. If unread signals need a new run, it then makes r that run.
+// finishOrStartOver finishes r, and returns the finished run. If unread signals need a new run, it then overwrites r with the new run, and
+// the result is a copy of r from before that.
 func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongostore.Changes, o outcome) (*run, error) {
 	input, opts, areKnown := r.firstArguments()
 	signals := a.signalsOfNextRun(r, o.status)
@@ -259,7 +262,8 @@ func (r *run) firstArguments() (input payload, opts runformat.FirstOptions, areK
 	return r.FirstInput, r.FirstOptions, true
 }
 
-// keepFirstArguments passes firstArguments on to the next generation. Children and schedules never start over, so they save the space.
+// keepFirstArguments stores the results of firstArguments in r for the next generation. For children and schedules it stores nothing,
+// because they never start over.
 func (r *run) keepFirstArguments(next bson.ObjectID) {
 	input, opts, areKnown := r.firstArguments()
 	opts.ValidIn = next

@@ -76,7 +76,7 @@ func (e engineControl) RetryNow(ctx context.Context, id string) error {
 	})
 }
 
-// resumeFinished reopens r or, if r is a child, its oldest ancestor.
+// resumeFinished reopens r. If r is a child, it reopens the top-level run above r instead, which then reopens its failed descendants.
 func (e *Engine) resumeFinished(ctx context.Context, q *queue, r *run) error {
 	if r.ParentID != "" {
 		return e.resumeParentOf(ctx, r)
@@ -213,7 +213,7 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 			link.Cancelled = true
 		}
 		r.reopen(ch, e.now())
-		return q.ackAllEntries(ctx, r.ID, ch) // remove the event that reports the old failure to the parent, if it is still pending
+		return q.ackAllEntries(ctx, r.ID, ch) // remove any pending event that would notify the parent of the old failure
 	}
 	err = q.confirmIfEnded(ctx, call.Child, func() error { return q.update(ctx, call.Child, reopen) })
 	switch {

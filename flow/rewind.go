@@ -38,15 +38,16 @@ func (e *Engine) Rewind(ctx context.Context, id, from string, except ...string) 
 	return engineControl{e}.Repair(ctx, runquery.Repair{Run: id, Call: from, Except: except}, "")
 }
 
-// rewind copies the kept checkpoints into a new generation, and switches to that with one commit. Deleting the others in place would not
-// be atomic, and would keep the idempotency keys, for which a service would return the same wrong result.
+// rewind copies the kept checkpoints into a new generation, and switches the run to that generation with one commit. Deleting the dropped
+// checkpoints in place would not be atomic. It would also leave the idempotency keys unchanged, so a service would answer a repeated step
+// with the same wrong result.
 //
 // The commit requires the same version, a pause and no lease, so a former lease holder can write only to the old generation. Unfinished
 // children prevent a rewind, because no single commit could move them to the new generation.
 type rewind struct {
 	*repair
 	from       *checkpoint
-	isExcepted map[string]bool // the calls that except names, keyed by the result of run.currentCall
+	isExcepted map[string]bool // the calls in args.Except, keyed by the result of run.currentCall
 	kept       *runlog.History
 	dropped    []*checkpoint // oldest first
 	signals    []signal      // the unread signals after the rewind
@@ -142,7 +143,8 @@ func (w *rewind) selectSignals() error {
 			w.signals = append(w.signals, signal{Number: cp.Signal, Name: name, Payload: cp.Data, At: cmp.Or(cp.SentAt, cp.At)})
 		}
 	}
-	for i, s := range w.signals { // a rejected signal counts again if the run may not have read its correction any more
+	// A signal is superseded once the run has read a later one with its name. Clear that flag if the rewind may drop that read.
+	for i, s := range w.signals {
 		w.signals[i].Superseded = s.Superseded && !isReadDropped[s.Name]
 	}
 	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
@@ -243,7 +245,7 @@ func (r *run) reopenInDoubt(ch *mongostore.Changes, now time.Time) {
 	r.packIfNearlyFull()
 }
 
-// deleteDropped deletes the dropped children and generations of the rewound run r. After a crash here, r's next activations do so.
+// deleteDropped deletes the dropped children and generations of the rewound run r. After a crash here, r's next activations delete them.
 func (w *rewind) deleteDropped(ctx context.Context, r *run) error {
 	if err := cmp.Or(w.deleteDescendants(ctx), w.orphanCleaner.DeleteOrphans(ctx, r.ID, &r.State)); err != nil {
 		return fmt.Errorf("flow: run %q is rewound; repeat the rewind to delete its dropped children and checkpoints: %w", w.run.ID, err)
@@ -355,7 +357,8 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 			return nil, err
 		}
 		runs, err := q.loadChildren(ctx, []string{parent.ID})
-		if err != nil && !mongox.IsAccessDenied(err) { // skip a queue without privileges; checkChildren refuses if a needed child is missing
+		// Skip a queue that this client lacks the privileges to read. checkChildren refuses the rewind if a needed child is missing.
+		if err != nil && !mongox.IsAccessDenied(err) {
 			return nil, err
 		}
 		for _, r := range runs {
@@ -450,13 +453,13 @@ func (w *rewind) deleteDescendants(ctx context.Context) error {
 	return nil
 }
 
-// An exception is a checkpoint that Rewind has kept because its argument except names it. The rewind has dropped earlier calls, so the dry
-// run of Options.Strict stops before the exception, and must not block the run for missing it. Once a replay has reached the exception,
-// Strict checks it again. Otherwise a later deploy could rename that step, and the run would repeat it.
+// An exception is a checkpoint that Rewind has kept because the caller listed it in the argument except. The rewind has dropped earlier
+// calls, so the dry run of Options.Strict stops before it reaches the exception. Strict must not block the run for that. Once a replay has
+// reached the exception, Strict checks it again. Otherwise a later deploy could rename that step, and the run would repeat it.
 
-// exceptionsAfterRewind returns the exceptions for the generation next. They include those of earlier rewinds, whose checkpoints this
-// rewind may keep although it drops the calls before them. An earlier exception stays listed even if this rewind drops its checkpoint,
-// because ResolveStep may store it again while an earlier call has no checkpoint.
+// exceptionsAfterRewind returns the exceptions for the new generation, whose ID is next. They include those of earlier rewinds, whose
+// checkpoints this rewind may keep although it drops the calls before them. An earlier exception stays listed even if this rewind drops its
+// checkpoint, because ResolveStep may store it again while an earlier call has no checkpoint.
 func (w *rewind) exceptionsAfterRewind(next bson.ObjectID) runformat.Exceptions {
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(w.run.CurrentExceptions().All, w.args.Except))))
 	return runformat.Exceptions{ValidIn: next, All: all, Unreached: all}
@@ -470,7 +473,7 @@ func (r *run) unreachedExceptions() (isExcepted map[string]bool) {
 	return isExcepted
 }
 
-// applyReachedExceptionsLocked ends the exemption of the exceptions that this replay has reached.
+// applyReachedExceptionsLocked records in r which exceptions this replay has reached, so that Options.Strict checks them again.
 func (a *activation) applyReachedExceptionsLocked(r *run) {
 	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {
 		exceptions.Unreached = slices.DeleteFunc(slices.Clone(exceptions.Unreached), func(name string) bool {

@@ -56,13 +56,13 @@ func (r *run) holdsSchedule() bool {
 
 func (r *run) generationID() generationID { return generationID{Generation: r.Generation, Run: r.ID} }
 
-// generations returns the generations that rewinds have replaced, and then the current one. Only the first one's ObjectID has the time at
-// which it began, because a rewind gives its generation a timestamp in the future.
+// generations returns the generations that rewinds have replaced, followed by the current one. Only the first ObjectID has the time at
+// which its generation began, because a rewind gives its generation a timestamp in the future.
 func (r *run) generations() []bson.ObjectID {
 	return append(slices.Clip(r.CurrentRewind().Earlier), r.Generation)
 }
 
-// hasStarted reports whether child belongs to r's current history.
+// hasStarted reports whether r has started child, either in its current generation or in one that a rewind has replaced.
 func (r *run) hasStarted(child *run) bool {
 	return child.ParentID == r.ID && slices.Contains(r.generations(), child.Parent.Generation)
 }
@@ -168,7 +168,7 @@ func sortedByName(pending []Pending) []Pending {
 	return pending
 }
 
-// finish gives the run a final status. A child then notifies its parent.
+// finish gives the run a final status. If the run is a child, finish also emits the event that notifies its parent.
 func (r *run) finish(ch *mongostore.Changes, status, message string) {
 	r.cancelTimer(ch)
 	r.Status = status

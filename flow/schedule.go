@@ -137,11 +137,12 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 		return continueSchedule(a, s.positionAfterZoneUpdate(c, update))
 	case hasChosen:
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
-	// Skip first without calling SleepUntil. After a crash, a stored sleep would make first look like a missed time, which gets a run.
+	// The time in first had passed before the deploy, so skip it without calling SleepUntil. After a crash, a stored sleep would make it look
+	// like a missed time, which gets a run.
 	case kind == timeBeforeScheduleChange:
 		return continueSchedule(a, s.skipTimesBeforeChange(first))
 	}
-	if first.Equal(own.next) { // otherwise another function may have computed first, in another zone
+	if first.Equal(own.next) { // otherwise the time in first may come from another next function, in another zone
 		setZoneAtCommit(a, own)
 	}
 	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dryRuns.isActive() {
@@ -157,7 +158,7 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	return continueSchedule(a, reached)
 }
 
-// logIfPlanDiffers reports that an engine with another next function has stored the time planned.
+// logIfPlanDiffers logs an error if the stored next time, planned, differs from the time that this engine has computed, own.next.
 func (s *schedule) logIfPlanDiffers(a *activation, own schedulePosition, planned time.Time) {
 	plan := a.initial.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
 	if !plan.Pending || planned.Equal(own.next) || a.dryRuns.isActive() || s.hasJitter(own.last, own.next) {
@@ -174,8 +175,8 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	return encodeLastScheduledTime(p.last), &continueAsNewError{}
 }
 
-// startDueRuns starts the runs for first, which has passed, and for the later times that have passed too. It returns a
-// *bugError only if it has started no run, so that the retries of a blocked schedule do not start the same runs again.
+// startDueRuns starts the runs for the scheduled times that have passed, of which first is the oldest. It returns a *bugError only if it
+// has started no run, so that the retries of a blocked schedule do not start the same runs again.
 func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind scheduledTimeKind) (schedulePosition, error) {
 	now := s.engine.now()
 	due, reached := s.dueTimes(r, first, kind, now)
@@ -203,9 +204,9 @@ func (s *schedule) logFailedStart(at time.Time, err error) {
 
 func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
 
-// isRunFor reports whether r, which has the run ID for the scheduled time at, was started by this schedule. A run of another workflow
-// counts too, because a deploy may have moved the schedule to a new workflow. It does not count if it was started before at, because a
-// schedule never starts a run early.
+// isRunFor reports whether this schedule has started r, which has the run ID for the given scheduled time. A run of another workflow counts
+// too, because a deploy may have moved the schedule to a new workflow. But such a run does not count if it was started before that time,
+// because a schedule never starts a run early.
 func (s *schedule) isRunFor(at time.Time, r *run) bool {
 	return r.DefinitionID == s.workflow || !r.startedAt().Before(at.Truncate(time.Second))
 }
@@ -309,8 +310,9 @@ func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kin
 	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 }
 
-// findOverlap returns the scheduled time of an earlier run that would overlap a run at chosen. It checks the newest recorded run, at
-// ChosenTime. It also checks the run at last, which an engine without SkipOverlap may have started without recording it.
+// findOverlap returns the scheduled time of an earlier run that would overlap a run for the chosen time. It checks the newest recorded run,
+// whose time is in ChosenTime. It also checks the run for the last handled time, which an engine without SkipOverlap may have started
+// without recording it.
 func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous time.Time, ok bool) {
 	a := c.activation
 	candidates := []time.Time{last}
@@ -327,7 +329,7 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 		}
 		c.stopIf(err)
 		r := stored.Summary
-		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // the earlier run was still unfinished when chosen became due
+		finishedTooLate := s.opts.CatchUp == 0 && r.FinishedAt.After(chosen) // the earlier run was still unfinished at the chosen time
 		if s.isRunFor(at, earlier) && (!runformat.IsFinished(r.Status) || finishedTooLate) {
 			return at, true
 		}
@@ -353,8 +355,8 @@ func (s *schedule) storeDeployTime(c *Context, first time.Time, kind scheduledTi
 	}))
 }
 
-// startChosenRun starts the run for the time chosen, and returns where the schedule continues. If a bug prevents the start, the schedule is
-// blocked until its next time is due. The run is then logged and skipped.
+// startChosenRun starts the run for the chosen time, and returns the position at which the schedule continues. If a bug prevents the start,
+// the schedule is blocked until its next time is due. The chosen time is then logged and skipped.
 func (s *schedule) startChosenRun(c *Context, chosen time.Time, kind scheduledTimeKind) schedulePosition {
 	c.confirmHistoryIsComplete()
 	reached := s.positionSkippingToDeploy(c.activation.initial, chosen, kind)
@@ -463,8 +465,9 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	return nil
 }
 
-// storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed. It is
-// used if s.next is random or the time zone data has changed. Starting a run without a worker could then duplicate it under another ID.
+// storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed.
+// startOverdueRuns calls it instead of starting runs if s.next is random or the time zone data has changed. A worker could then compute a
+// different time, and start the same run again under another ID.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -482,7 +485,7 @@ func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	return err
 }
 
-// Each record claims that the engine runs for another 15 s, and is renewed every 10 s. So it covers the time up to any crash.
+// A busy period states that the engine will run for another 15 s, and is renewed every 10 s. So it covers the time up to any crash.
 const (
 	busyPeriodRenewalInterval = 10 * time.Second
 	busyPeriodExtension       = 15 * time.Second
@@ -508,7 +511,8 @@ func (s *schedule) loadIfActive(ctx context.Context) (*run, error) {
 	return r, nil
 }
 
-// positionFromRun computes the next time from r's last time. agrees reports whether r is waiting for that same time.
+// positionFromRun computes the next time from r's last time. The result agrees is true if r is waiting for that same time, or is not
+// blocked and has stored no next time.
 func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
 	last, err := decodeAs[time.Time](s.engine, r.Input)
 	if err != nil {
@@ -538,9 +542,8 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 	return first, kind, true
 }
 
-// startDueRunsAndAdvance starts the runs from the time first on, and stores the schedule's new position. Without that commit, a run that
-// has finished and was deleted could be started again. The schedule's own run is not woken or restarted: it is already due and may be
-// executing.
+// startDueRunsAndAdvance calls startDueRuns, and stores the schedule's new position. Without that commit, a run that has finished and was
+// deleted could be started again. The schedule's own run is not woken or restarted: it is already due and may be executing.
 func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
 	reached, err := s.startDueRuns(ctx, read, first, kind)
 	if err != nil {
@@ -625,7 +628,7 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)
-	if kind == timeMissedByOldSchedule { // planned had passed before the deploy and still needs its run, so it stays r's next time
+	if kind == timeMissedByOldSchedule { // the planned time had passed before the deploy, and stays until it has had its run
 		if !s.recordDeployTime(r, planned) {
 			return errUnchanged
 		}

@@ -18,7 +18,7 @@ import (
 type schedulePosition struct {
 	last time.Time
 	next time.Time      // zero if the user's function has returned no later time
-	loc  *time.Location // the location in which that function has returned next; nil if unknown
+	loc  *time.Location // the Location of the time that the user's function returned; nil if unknown
 }
 
 func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
@@ -45,8 +45,9 @@ func encodeLastScheduledTime(last time.Time) payload {
 	return payload{JSON: string(text)}
 }
 
-// plannedTime returns the time for which a schedule was waiting, or zero if no time later than last is stored. That is the time of its
-// pending sleep. A blocked run has no pending sleep, so plannedTime then takes the newest sleep in calls or checkpoints.
+// plannedTime returns the time for which a schedule was waiting, or zero if the schedule has stored no time after its last handled one.
+// Normally the result is the time of the pending sleep. A blocked run has no pending sleep, so plannedTime then takes the newest sleep in
+// calls or checkpoints.
 func plannedTime(last time.Time, calls map[string]callState, checkpoints map[string]*checkpoint) (planned time.Time) {
 	var newest time.Time
 	consider := func(name string, since time.Time) (time.Time, bool) {
@@ -70,8 +71,8 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 	return planned
 }
 
-// positionAt returns last together with the following time, which the user's function s.next computes. If s.next panics or returns an
-// invalid time, p.next is zero. The schedule's own run reports that bug when it reaches the same time.
+// positionAt returns the position whose last handled time is the given one. The user's function s.next computes the following time. If
+// s.next panics or returns an invalid time, p.next is zero. The schedule's own run reports that bug when it reaches the same time.
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last
@@ -91,14 +92,15 @@ const (
 	timeMissedByOldSchedule                    // the next time that the old code stored, which had passed before the deploy; it gets a run
 )
 
-// reconcileWithPlannedTime chooses between own, the next time by this engine's code, and planned, the time that the run has stored.
+// reconcileWithPlannedTime chooses the schedule's next time. The argument own is the time that this engine's s.next has computed, and
+// planned is the time that the run has stored.
 func (s *schedule) reconcileWithPlannedTime(last, own, planned time.Time) (time.Time, scheduledTimeKind) {
 	isEarly := own.Before(s.firstActiveAt)
 	wasDue := !planned.After(s.firstActiveAt)
 	switch {
 	case planned.IsZero(), planned.Equal(own):
 		return own, timeOnSchedule
-	// own and planned differ only because s.next is random. The schedule has not changed, so keep planned.
+	// The two times differ only because s.next is random. The schedule has not changed, so keep the stored time.
 	case isEarly && s.hasJitter(last, own) && (wasDue || planned.Before(s.positionAt(own).next)):
 		return planned, timeOnSchedule
 	case wasDue:
@@ -119,8 +121,8 @@ func (s *schedule) hasJitter(last, own time.Time) bool {
 	return false
 }
 
-// skipTimesBeforeChange advances from first past all times before this engine started. Otherwise a deploy at noon that moves a daily
-// schedule from 18:00 to 09:00 would start a run at once.
+// skipTimesBeforeChange skips the given time, and all later ones that passed before this engine started. Otherwise a deploy at noon that
+// moves a daily schedule from 18:00 to 09:00 would start a run at once.
 func (s *schedule) skipTimesBeforeChange(first time.Time) schedulePosition {
 	return s.skipTimesBefore(first, s.firstActiveAt)
 }
@@ -136,7 +138,7 @@ func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition 
 // maxScheduledRunsPerCommit limits the runs that a schedule starts before it stores its position, which bounds the work after a crash.
 const maxScheduledRunsPerCommit = 100
 
-// dueTimes returns the times from first until now that get a run, and the position after them.
+// dueTimes returns the passed times that get a run, and the position after them. first is the oldest time to consider.
 func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now time.Time) (due []time.Time, p schedulePosition) {
 	s.mu.Lock()
 	seenPausedAt := s.seenPausedAt
@@ -168,8 +170,8 @@ func (s *schedule) isWithinCatchUp(at, now time.Time) bool {
 	return s.opts.CatchUp > 0 && now.Sub(at) <= s.opts.CatchUp
 }
 
-// chooseTime returns the one time from first until now that may get a run under SkipOverlap: the oldest within CatchUp, or
-// else the latest. It also returns the times before that one.
+// chooseTime returns the one due time that may get a run under SkipOverlap: the oldest within CatchUp, or else the latest. first is the
+// oldest due time. The second result holds the due times before the chosen one.
 func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.Time) (chosen time.Time, passed timeRange) {
 	if kind == timeMissedByOldSchedule {
 		return first, passed
@@ -181,7 +183,8 @@ func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.
 	return p.last, passed
 }
 
-// positionSkippingToDeploy returns the position after the time at. If a deploy has changed s.next, it skips the times before that deploy.
+// positionSkippingToDeploy returns the position after the given time. If a deploy has changed s.next, it also skips the times before that
+// deploy.
 func (s *schedule) positionSkippingToDeploy(r *run, at time.Time, kind scheduledTimeKind) schedulePosition {
 	if kind == timeOnSchedule {
 		return s.positionAt(at)
@@ -238,8 +241,9 @@ func (r *timeRange) add(at time.Time) {
 	r.count++
 }
 
-// This section recognizes an update of the time zone data. It would otherwise look like a deploy that changes the schedule, and an engine
-// that starts between a time's old and new instant would repeat or skip that time.
+// This section recognizes an update of the time zone data. Such an update can move a clock reading, such as 09:00, to another instant. It
+// would otherwise look like a deploy that changes the schedule, and an engine that starts between the old and the new instant would repeat
+// or skip the run for that time.
 
 // setZone stores the time zone of p in r. The zone is not part of the pending sleep, because a checkpoint or a stop ends that sleep while
 // the position still applies. A zero p, as in any run but a schedule's own, leaves r unchanged.
@@ -249,7 +253,7 @@ func (r *run) setZone(p schedulePosition) {
 	}
 }
 
-// setZoneAtCommit makes the activation's final commit store the time zone of p, so that the zone costs no command.
+// setZoneAtCommit makes the activation's final commit store the time zone of p, so that the zone needs no separate write.
 func setZoneAtCommit(a *activation, p schedulePosition) {
 	a.locked(func() { a.calls.schedulePosition = p })
 }
@@ -266,12 +270,13 @@ func (p schedulePosition) zone() runformat.PlanZone {
 
 // zoneUpdate describes how this engine's time zone data moves a stored position.
 type zoneUpdate struct {
-	moved schedulePosition // the instants at which the clock now shows the stored readings
+	moved schedulePosition // the stored position, at the instants that this engine's data gives it
 	shift time.Duration    // from the planned time to moved.next
 }
 
-// findZoneUpdate compares this engine's data with the stored zone. own is this engine's position at the stored last time. ok is false
-// unless the data differ, and s.next leads from the reading of the last time to that of the planned time.
+// findZoneUpdate compares this engine's time zone data with the stored zone. The argument own is this engine's position at the stored last
+// time. ok is true only if the data differ and that explains the planned time: s.next must still lead from the clock reading of the last
+// time to the clock reading of the planned time.
 func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePosition, planned time.Time) (u zoneUpdate, ok bool) {
 	isStale := !stored.Last.Equal(own.last) || !stored.Next.Equal(planned) // an earlier release moves the position, but not the zone
 	if stored.Name == "" || isStale || own.next.Equal(planned) {
@@ -287,8 +292,8 @@ func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePositio
 	if own.next.Equal(next) { // keep the last time if possible, because SkipOverlap finds the previous run by it
 		return zoneUpdate{own, nextShift}, true
 	}
-	// The last time must move too. If the clock now shows its reading later, own.next may be that same reading, which has had its run. If the
-	// clock shows it earlier, next may not be after the old instant, as in a new schedule, and own.next would skip it.
+	// The last time must move too. If the new data puts its clock reading later, own.next may be that same reading, which has had its run. If
+	// the new data puts it earlier, the moved next time may be at or before own.last, as in a new schedule, and own.next would skip it.
 	moved := s.positionAt(own.last.Add(lastShift))
 	return zoneUpdate{moved, nextShift}, moved.next.Equal(next)
 }
@@ -303,16 +308,17 @@ func (s *schedule) positionAfterZoneUpdate(c *Context, u zoneUpdate) schedulePos
 		p = s.positionAt(p.next)
 		if s.hasRun(c, old) {
 			reached = p
-		} else if s.isWithinCatchUp(old, now) { // an engine would have started this time first, so a later run is not an engine's
+			// An engine would have started a run for this time before any later one, so no later run can come from an engine.
+		} else if s.isWithinCatchUp(old, now) {
 			return reached
 		}
-		if !p.isDue(now.Add(u.shift)) { // its old instant has not passed
+		if !p.isDue(now.Add(u.shift)) { // by the old data, p.next is not due yet
 			return reached
 		}
 	}
 }
 
-// hasRun reports whether the schedule has started a run for the time at.
+// hasRun reports whether the schedule has started a run for the given time.
 func (s *schedule) hasRun(c *Context, at time.Time) bool {
 	r, _, err := c.activation.inspect(c.activation.ctx, s.runID(at))
 	switch {

@@ -168,9 +168,10 @@ func (e *Engine) warnOfUnreadSignals(r *run, unread []signal) {
 
 // signalReader decodes payloads into the type of a WaitForSignal, Answer or OnSignal.
 type signalReader interface {
-	// check returns why the reader cannot take the payload, or nil. If mustBeWhole is set, the payload must also lose no member.
+	// check returns why the reader cannot take the payload, or nil. If mustBeWhole is set, it also rejects a payload with a member that the
+	// reader's type would lose, such as a JSON key without a struct field.
 	check(a *activation, p payload, mustBeWhole bool) error
-	// readPart returns the value of checkpoint.Read for a payload that the reader takes.
+	// readPart returns the part of an accepted payload that the reader's type keeps. The wait stores that part in checkpoint.Read.
 	readPart(a *activation, p payload) payload
 }
 
@@ -191,8 +192,9 @@ func (readerOf[T]) check(a *activation, p payload, mustBeWhole bool) error {
 // maxReadPartBytes leaves space for the payload in the checkpoint's document.
 const maxReadPartBytes = maxStepResultBytes - maxUnreadSignalBytes
 
-// readPart encodes the decoded payload again. Options.Strict compares later replays with that part instead of the whole payload, because a
-// webhook usually sends more members than the workflow declares. The result is zero if there is nothing to compare.
+// readPart decodes the payload into a T and encodes it again, which leaves only the members that T declares. Options.Strict compares later
+// replays with that part instead of the whole payload, because a webhook usually sends more members than the workflow declares. The result
+// is zero if there is nothing to compare.
 func (readerOf[T]) readPart(a *activation, p payload) payload {
 	if !a.opts.Strict || takesAnyPayload[T]() || p.JSON != "" && !strings.Contains(p.JSON, "{") {
 		return payload{}
@@ -211,7 +213,7 @@ func (readerOf[T]) readPart(a *activation, p payload) payload {
 	return part
 }
 
-// takesAnyPayload reports whether T declares no members, so that the run has not chosen any of them.
+// takesAnyPayload reports whether T is an interface or json.RawMessage. Such a type declares no members to compare with a payload's.
 func takesAnyPayload[T any]() bool {
 	t := reflect.TypeFor[T]()
 	return t.Kind() == reflect.Interface || t == reflect.TypeFor[json.RawMessage]()
@@ -221,7 +223,7 @@ func takesAnyPayload[T any]() bool {
 type signalState struct {
 	activation        *activation
 	guard             atomic.Pointer[signalGuard] // nil until the function calls GuardSignals
-	holdersByWait     map[string]int64            // the number of the signal that last held each wait
+	holdersByWait     map[string]int64            // by wait: the number of the signal that last kept it from ending; see holdWait
 	decodeErrors      map[int64]string            // why each rejected signal did not decode, by signal number
 	lastCheckedByName map[string]int64            // by signal name: the highest signal number that the pending wait has checked
 	lastTaken         int64                       // ContinueAsNew removes the signals up to this number; see cronSupport.TakeSignals
@@ -230,7 +232,7 @@ type signalState struct {
 // maxDecodeErrorBytes limits the error text stored with a signal, so that the errors of 1,000 signals cannot fill the run's document.
 const maxDecodeErrorBytes = 300
 
-// nextSignal returns the oldest unread signal of w that the named wait can take.
+// nextSignal returns the oldest unread signal with the name w.signalName that a wait can take. name is that wait's checkpoint name.
 func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isLate func(time.Time) bool) (signal, bool) {
 	a := c.activation
 	isGuarded := st.guard.Load().covers(w.signalName)
@@ -238,8 +240,8 @@ func (st *signalState) nextSignal(c *Context, r *run, name string, w source, isL
 		if s.Name != w.signalName || a.history.HasConsumed(s.Number) {
 			continue
 		}
-		// Left unread, s makes the cancelled run start over, and is handled then. But a guarded wait must not be cancelled past an earlier
-		// signal.
+		// Leave s unread if that makes the cancelled run start over, because the new run then handles s. The exception is a guarded signal that
+		// came before the cancellation: the wait must not return ErrCancelled while such a signal is unread.
 		if r.Cancel && !c.sawCancel && r.needsRestartFor(s) && (!isGuarded || !st.precedesCancellation(r, s)) {
 			continue
 		}
@@ -334,8 +336,9 @@ func (st *signalState) holdWait(r *run, wait string, isLate func(time.Time) bool
 	return i >= 0
 }
 
-// keepUnreadSignalsTimely moves the start of a new, held wait to the time of the latest unread signal. A new poll accepts every stored
-// signal, even one from a sender whose clock is ahead. A replay would otherwise take that signal for a late one, and time out.
+// keepUnreadSignalsTimely moves the start of a new wait that GuardSignals holds forward to the time of the latest unread signal. When a
+// wait is first reached, it counts every stored signal as in time, even one from a sender whose clock is ahead. A replay compares the
+// signal's time with the wait's start, so it could otherwise treat that signal as late, and time out.
 func (a *activation) keepUnreadSignalsTimely(wait string, state callState) callState {
 	for _, s := range a.view.latest().Signals {
 		if s.At.After(state.Since) {
@@ -360,7 +363,7 @@ func (st *signalState) isSuperseded(s signal) bool {
 	return s.Superseded || s.Number < st.activation.history.LastConsumed(s.Name)
 }
 
-// wakeHeldWaits makes the held waits check again if the wait of cp has taken a signal.
+// wakeHeldWaits wakes the parked branches if cp records that a wait has read a signal. That signal may have held another branch's wait.
 func (st *signalState) wakeHeldWaits(cp *checkpoint) {
 	if cp.Signal != 0 && st.guard.Load() != nil {
 		st.activation.branches.wakeParked()
@@ -386,14 +389,15 @@ func (st *signalState) blockingBugLocked(r *run) (bug *bugError, isOutdated bool
 	return bug, false
 }
 
-// heldWaitBug returns the error of a run that s blocks. causes.ParseDifference reads it. The error omits s.Error, which can quote the
-// payload.
+// heldWaitBug returns the error of a run that the unread signal s blocks. causes.ParseDifference parses the error's text. The error omits
+// s.Error, which can quote the payload.
 func heldWaitBug(workflow, wait string, s signal) *bugError {
 	remedy := "If a deploy has renamed the signal, read both names, and pass the unread name to GuardSignals during this wait " +
 		"(docs/flow/signals.md#renaming-a-signal). If the awaited event has happened, supply its signal"
 	listing := ". If such signals may come early or be repeated, pass their name to GuardSignals"
 	if s.Error != "" {
-		listing = "" // the wait would read a listed payload despite its lost member, and so would not time out
+		// Do not suggest an exemption from GuardSignals. The wait would then read the payload despite its lost member, and not time out.
+		listing = ""
 		remedy = "If the reader's type is wrong, fix it or roll back. The payload does not decode, or has a member that the type would lose; " +
 			"see Engine.Describe or `mongostore show`. " +
 			"For a lost member, add a field with that name, and use it if a deploy has renamed the field. " +
@@ -434,9 +438,9 @@ func (r *run) discardSignals(unread []signal, name string) {
 	}
 }
 
-// Backdate implements runquery.Control. It moves the time of the run's signals with the given name back to at, so that a wait accepts them
-// as sent before its deadline. Sending a new signal with an early time would not work if the sender has already repeated its own: the late
-// signal would hide the new one, and a later wait would receive a duplicate.
+// Backdate implements runquery.Control. It moves the time of the run's signals with the given name back to the given time, so that a wait
+// accepts them as sent before its deadline. Sending a new signal with an early time would not work if the sender has already repeated its
+// own: the late signal would hide the new one, and a later wait would receive a duplicate.
 func (e engineControl) Backdate(ctx context.Context, id, name string, at time.Time) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err = cmp.Or(err, validateName("name", name)); err != nil {
@@ -463,7 +467,8 @@ func (e engineControl) ReadUnread(ctx context.Context, id string) (runquery.Sign
 	return runquery.GroupSignals(&r.State, unread), err
 }
 
-// Discard compares the token in each attempt to commit, so that it cannot drop a signal that arrives after the comparison.
+// Discard drops the unread signals with the given name. A token that is not empty comes from a preview, and must still match those signals.
+// Each attempt to commit compares it again, so Discard cannot drop a signal that has arrived since the preview.
 func (e engineControl) Discard(ctx context.Context, id, name, token string) (foundAny bool, _ error) {
 	ctx, err := validateIDAndContext(ctx, id)
 	err = cmp.Or(err, validateName("name", name))

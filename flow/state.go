@@ -133,7 +133,8 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	return e.decodeStored(id, "reply", r.requestWithKey(key).Reply, reply)
 }
 
-// sendRequest stores a request unless the run knows its key. The callers of one run take turns, because their commits would conflict.
+// sendRequest stores a request unless the run knows its key. This engine sends one request at a time to each run, because concurrent
+// commits would conflict.
 func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s signal, key string) (*run, error) {
 	select {
 	case w.sendTurn <- struct{}{}:
@@ -143,7 +144,7 @@ func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s sig
 	}
 	r := new(run)
 	err := e.sendSignal(ctx, id, r, s, key, func() error {
-		if r.requestWithKey(key).Key != "" { // a request can outlast the run's latest 1,000 keys
+		if r.requestWithKey(key).Key != "" { // a request can remain after its key has left the 1,000 keys that deduplicate signals
 			return errUnchanged
 		}
 		if len(r.UnansweredRequests()) >= maxUnreadSignals && !runformat.IsFinished(r.Status) {
@@ -196,8 +197,8 @@ func (r *run) requestError(name, key string) error {
 
 // publisher passes the state and the replies of a replay to its commits. activation.stateMu guards the fields.
 //
-// A replay repeats every earlier SetState, and a commit in between would make the state go back. So the function changes only a draft,
-// which is released when the function reaches a call without a checkpoint, or returns.
+// A replay repeats every earlier SetState, and a commit in between would make the state go back. So the function changes only a draft. The
+// draft is released, which lets commits store it, when the function reaches a call without a checkpoint, or returns.
 type publisher struct {
 	activation       *activation
 	draft, released  publication
@@ -208,7 +209,7 @@ type publisher struct {
 
 type publication struct {
 	state      *payload
-	replies    []request // only their Signal and their answer are set
+	replies    []request // each has only Signal, and either Reply or Failure and Error
 	lastSignal int64     // the number of the signal that the latest Answer has handled
 	// isStateOlder means that the run has a state, but has not called SetState since the latest Answer took its request. The reply is then
 	// held back briefly, because the function may call SetState after a quick step. Otherwise the caller of Ask could get the reply, and then
@@ -216,7 +217,7 @@ type publication struct {
 	isStateOlder bool
 }
 
-// beginAnswer is called before the function of an Answer.
+// beginAnswer sets isStateOlder if the run has a state. Answer calls it before the user's function, whose SetState clears the flag.
 func (p *publisher) beginAnswer() {
 	p.activation.locked(func() { p.draft.isStateOlder = p.draft.state != nil || p.activation.initial.Published != nil })
 }
@@ -248,9 +249,10 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 	})
 }
 
-// releaseLocked lets commits store the draft. It holds the draft back if the replay has stopped before the last Answer that has replied, as
-// at a call that a deploy has added. Otherwise Engine.State would go back to a state from before that reply. The draft is released anyway
-// if the function has succeeded, has a new reply, or has reached all calls at which the run last stopped.
+// releaseLocked lets commits store the draft. It holds the draft back if the replay has not reached the last Answer that the stored state
+// includes, for example because a deploy has added a call before that Answer. Otherwise Engine.State would go back to a state from before
+// that Answer's reply. The draft is released anyway if the function has succeeded, has a new reply, or has reached all calls at which the
+// run last stopped.
 func (p *publisher) releaseLocked(hasSucceeded bool) {
 	a := p.activation
 	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()

@@ -156,7 +156,7 @@ type step struct {
 
 	role        runformat.StepRole
 	action      string                  // the registered name, for an action or its undo
-	encodeInput func() (payload, error) // nil unless the step is an action that has no record yet
+	encodeInput func() (payload, error) // nil unless the step is an action whose input is not stored yet
 }
 
 func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
@@ -287,9 +287,9 @@ func (c *Context) recordStepIfBranchStopped(s *step) {
 
 const maxBackoffInMemory = time.Second
 
-// awaitBackoff waits until the given time, or until changed is closed. During a short backoff the branch counts as working, so the run is
-// not suspended. A longer backoff parks the branch. With a custom clock even a short backoff parks the branch, because a test may advance
-// that clock only after the run is suspended.
+// awaitBackoff waits until the given time, or until the channel changed is closed. During a short backoff the branch counts as working, so
+// the run is not suspended. A longer backoff parks the branch. With a custom clock even a short backoff parks the branch, because a test
+// may advance that clock only after the run is suspended.
 func (c *Context) awaitBackoff(s *step, changed <-chan struct{}, until time.Time) {
 	a := c.activation
 	a.calls.setPending(s.checkpointName, s.state)
@@ -393,7 +393,7 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	if isCounted && try.isFinalFailure(err) {
 		a.log.Info("flow: step failed and will not be retried",
 			"run", c.RunID(), "step", s.name, "attempt", try.number, "error", err, "idempotency_key", try.id().key())
-		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may hide the step's code too
+		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may lack the Code of the step's error
 		cp := &checkpoint{Name: s.checkpointName, Kind: runlog.KindError, Message: message, Attempts: try.number}
 		cp.StreamAttempt = try.streamAttemptID
 		cp.Role = s.role

@@ -27,9 +27,9 @@ func isAdmittedStepTicket(t ticket) bool { return isStepTicket(t) && !t.IsWaitin
 
 func isWaitingStepTicket(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
 
-// recordNoWaitingStepBegan records that no step has begun while its ticket was waiting, up to this attempt of the wake event. After a
-// crash, a cancellation may then skip the steps that still wait. An earlier release ignores tickets and could begin such a step. So the
-// record includes the run's version and the attempt, and no longer matches once such a release has touched the run.
+// recordNoWaitingStepBegan records that no step has begun while its ticket was waiting, up to the given delivery attempt of the wake event.
+// After a crash, a cancellation may then skip the steps that still wait. An earlier release ignores tickets and could begin such a step. So
+// the record includes the run's version and the attempt, and no longer matches once such a release has leased or changed the run.
 func (r *run) recordNoWaitingStepBegan(attempt int) {
 	if slices.ContainsFunc(r.Tickets, isWaitingStepTicket) {
 		r.TicketsRespected = runformat.Delivery{Version: r.Version + 1, Attempt: attempt}
@@ -76,7 +76,8 @@ func (r *run) enqueue(own ticket) {
 	r.ActivePath = own.CallName()
 }
 
-// admit gives a slot to each waiting ticket whose ID is a key of isRated, and wakes the run. The map's value becomes ticket.IsRated.
+// admit gives slots to waiting tickets, and wakes the run. The keys of the map isRated are the IDs of the tickets to admit. Each value says
+// whether a rate limit counts that ticket.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
 	r.Tickets = append([]ticket{}, r.Tickets...)
 	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
@@ -205,7 +206,8 @@ func (tc *ticketChanges) save() error {
 	})
 }
 
-// requeueForSlot makes a run wait for its slot again. An earlier release, which ignores tickets, has woken it and may have executed it.
+// requeueForSlot makes a run wait for its slot again. That is needed if an earlier release, which ignores tickets, has woken the run
+// without a slot. That release may also have executed the run.
 func (a *activation) requeueForSlot() error {
 	r := a.initial
 	own := newTicket(a.initial.Ticket, "", a.now())
@@ -319,7 +321,8 @@ func (tc *ticketChanges) release(t ticket) {
 	tc.activation.syncer.wake()
 }
 
-// replaceTicket releases old, and requests the ticket in the step's options, if any. old is zero unless a deploy changed the options.
+// replaceTicket releases the step's old ticket, and requests the ticket in the step's options, if any. The old ticket is zero unless a
+// deploy has changed those options.
 func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a := c.activation
 	tc.release(old)
@@ -332,7 +335,8 @@ func (tc *ticketChanges) replaceTicket(c *Context, s *step, old ticket) {
 	a.locked(func() { tc.requestedByCall = withKey(tc.requestedByCall, t.Call, t) })
 }
 
-// awaitSlot parks the branch until changed is closed or the branch must stop. The ticket records the wait, so no pending call is needed.
+// awaitSlot parks the branch until the channel changed is closed or the branch must stop. The ticket records the wait, so no pending call
+// is needed.
 func (tc *ticketChanges) awaitSlot(c *Context, s *step, changed <-chan struct{}) {
 	a := c.activation
 	// If a crashed process may have begun the step, record that. Otherwise a later activation could cancel the step and hide its effect.

@@ -50,7 +50,8 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 	var cp *checkpoint
 	var fnErr, insertErr error
 	aborts := 0
-	known := a.view.latest() // in the transaction, latest could deadlock: a commit may hold view.mu and wait for the transaction
+	// Call view.latest before the transaction. Inside, it could deadlock: a commit may hold view.mu while it waits for the transaction.
+	known := a.view.latest()
 	err := hook.WorkerTransaction(ctx, a.transactions, func(ctx context.Context) error {
 		// If cp is set, the function succeeded in the previous try. Count that try if the insert of cp found the transaction aborted, or if the
 		// commit failed. Such retries need a limit, because a function that swallows a server error causes them forever.
@@ -96,7 +97,7 @@ func (t *attempt) callInTransaction(ctx context.Context, releaseSlot func()) err
 
 // insertInTransaction inserts cp, or returns ErrRunEnded if a read in the same transaction shows that the run has finished or started over.
 // The checkpoints of such a run may have been deleted, so no duplicate key would keep the step from being applied twice. If they are
-// deleted only after the transaction's snapshot, a write conflict prevents that.
+// deleted only after the transaction's snapshot, a write conflict prevents the second application.
 func (a *activation) insertInTransaction(ctx context.Context, known *run, cp *checkpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.OpTimeout)
 	defer cancel()

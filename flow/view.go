@@ -48,7 +48,8 @@ func (v *runView) recentRun(notBefore time.Time) (*run, error) {
 // refresh is like recentRun, but always reads the run.
 func (v *runView) refresh() (*run, error) { return v.refreshIf(func() bool { return true }) }
 
-// refreshUnlessReadSince reads the run, unless another branch has begun a later read. since must come from time.Now, not Config.Clock.
+// refreshUnlessReadSince reads the run, unless the latest read began after the given time. That time must come from time.Now, not
+// Config.Clock.
 func (v *runView) refreshUnlessReadSince(since time.Time) error {
 	_, err := v.refreshIf(func() bool { return !v.readAtSystemTime.After(since) })
 	return err
@@ -125,13 +126,14 @@ func (v *runView) latestWithTime() (_ *run, readAt time.Time) {
 	return v.run, v.readAt
 }
 
-// commitIf applies change to a copy of the latest run, and commits that if change reports true. The activation continues. After a
-// conflict commitIf calls change again. The commit fails if the lease was lost.
+// commitIf calls the function change on a copy of the latest run, and commits the copy if the function reports true. The commit does not
+// end the activation. After a conflict, commitIf reloads the run and calls the function again. The commit fails if the lease was lost.
 func (v *runView) commitIf(change func(*run) bool) error {
 	return v.commitUnderLease(func(r *run) (mustCommit, _ bool, _ error) { return change(r), false, nil })
 }
 
-// commitUnderLease is like commitIf, but change can also ask to reset the run's crash count. Too many crashes dead-letter the wake event.
+// commitUnderLease is like commitIf, but the function change can also ask to reset the run's crash count. Too many crashes dead-letter the
+// wake event.
 func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCount bool, _ error)) error {
 	a := v.activation
 	v.mu.Lock()
@@ -254,7 +256,8 @@ type runSyncer struct {
 }
 
 const (
-	// syncBatchDelay precedes each commit of tickets, so that several branches share it, or the activation's final commit replaces it.
+	// syncBatchDelay is the wait before each commit of tickets. It lets several branches share that commit, or the activation's final commit
+	// make it unnecessary.
 	syncBatchDelay = 2 * time.Millisecond
 	syncRetryDelay = 100 * time.Millisecond
 	// slotPollInterval is how soon a parked branch notices that another process has admitted its ticket.

@@ -85,9 +85,11 @@ type waitCall struct {
 	name              string    // the name of the call's checkpoint
 	deadline          time.Time // zero if there is none; a replay ignores it, and uses the deadline stored when the call was first reached
 	outcomeAtDeadline string    // the checkpoint's kind if the deadline comes first: KindResult for a sleep, or else KindTimeout
-	isDeadlineFixed   bool      // a source is late from the deadline on, even if it was ready when the call was first reached
-	signalSource      source    // the awaited signal; set only by WaitForSignal
-	sources           []source  // the awaited signals and children; set only by Select
+	// isDeadlineFixed is set by SelectUntil. A signal or a child's result from the deadline or later is then ignored, even if it was already
+	// there when the call was first reached.
+	isDeadlineFixed bool
+	signalSource    source   // the awaited signal; set only by WaitForSignal
+	sources         []source // the awaited signals and children; set only by Select
 }
 
 func (w waitCall) isSleep() bool { return w.outcomeAtDeadline != runlog.KindTimeout }
@@ -127,7 +129,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 			state = a.keepUnreadSignalsTimely(w.name, state)
 		}
 		until := state.Until
-		if isHeld { // the deadline may have passed, and the branch would then spin
+		if isHeld { // park without the deadline: if it has passed, park would return at once, and this loop would spin
 			until = time.Time{}
 		}
 		if !c.park(parkedInWait, changed, until) {
@@ -167,7 +169,8 @@ func (c *Context) checkCancelAndDeadline(r *run, w waitCall, isOver bool) *check
 	switch {
 	case c.mustCancel(r, w.name):
 		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
-	case isOver, w.isSleep() && r.Cancel && !c.sawCancel: // in a cancelled run, skip a sleep added by a deploy, or it delays compensation
+	// In a cancelled run, also end a sleep that a deploy has added. That sleep would otherwise delay the compensation.
+	case isOver, w.isSleep() && r.Cancel && !c.sawCancel:
 		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}
 	case r.Cancel && !c.sawCancel:
 		c.stopIf(c.activation.waitAheadBug(w))

@@ -392,8 +392,9 @@ const (
 	minResultPollInterval = 20 * time.Millisecond
 	maxResultPollInterval = time.Second
 
-	// A worker in another process often responds within earlyPollPeriod of Start or Ask, but hardly within two early intervals.
-	// The intervals are multiplied by the number of awaited runs, so that a busy engine polls no more often.
+	// A worker in another process often responds within earlyPollPeriod of Start or Ask, so await polls at the early intervals below during
+	// that period. It skips the first two intervals, in which a response is unlikely. The intervals are multiplied by the number of awaited
+	// runs, so that a busy engine polls no more often.
 	earlyPollPeriod         = 50 * time.Millisecond
 	earlyResultPollInterval = 4 * time.Millisecond
 	earlyReplyPollInterval  = 2 * time.Millisecond // a reply needs fewer writes than a run
@@ -457,7 +458,7 @@ func nextPollTime(now time.Time, waited, shortest time.Duration) time.Time {
 	for unit > interval {
 		unit /= 2
 	}
-	return now.Add(now.Add(interval).Round(max(unit, shortest)).Sub(now)) // Round drops the reading of the monotonic clock
+	return now.Add(now.Add(interval).Round(max(unit, shortest)).Sub(now)) // add to now, because Round drops the monotonic clock reading
 }
 
 type sharedLoad struct {

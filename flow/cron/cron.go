@@ -122,7 +122,8 @@ var fieldFormats = [...]struct {
 
 const dayOfWeekField = 4
 
-// listItem is one item of a field's list. first and last are empty if the item lacks them.
+// listItem is one item of a field's list, such as "9-17/2". The fields first and last are the bounds of its range. For a single value last
+// is empty, and for "*" both are.
 type listItem struct {
 	text, first, last string
 	step              int
@@ -142,7 +143,7 @@ func parseItem(text string) (item listItem, ok bool) {
 	return item, item.step > 0
 }
 
-// withSundayAsZero rewrites a day of week that is 7, or a range from a later day to Sunday, which the parser rejects.
+// withSundayAsZero rewrites the days of the week that the parser rejects: the value 7, and a range that ends on Sunday, such as "FRI-SUN".
 func (item listItem) withSundayAsZero() string {
 	const sunday = 7
 	first := dayNumber(item.first)

@@ -6,8 +6,8 @@ import (
 	robfig "github.com/robfig/cron/v3"
 )
 
-// schedule evaluates an expression on wall times: readings of the clock in loc, represented as times in UTC. Given loc itself,
-// the parser's schedule would run twice when the clock goes back, and skip a day when it goes forward.
+// schedule evaluates an expression on wall times: readings of the clock in loc, represented as times in UTC. If the parser's schedule
+// worked in loc directly, a daily time could match twice when the clock goes back, and be skipped when it goes forward.
 type schedule struct {
 	spec *robfig.SpecSchedule
 	loc  *time.Location
@@ -46,7 +46,7 @@ func (s schedule) reachedWallTime(t time.Time) time.Time {
 	return reached
 }
 
-// findWallTime returns the first instant from t on at which the clock shows wall or a later time.
+// findWallTime returns the first instant, not before t, at which the clock shows the given wall time or a later one.
 func (s schedule) findWallTime(wall, t time.Time) time.Time {
 	for {
 		z := s.zoneAt(t)
@@ -64,7 +64,7 @@ func (s schedule) nextWallTime(after time.Time) time.Time {
 	return s.spec.Next(after.AddDate(5, 0, 0)) // Next searches five years, and February 29 can be eight years away
 }
 
-// zone is a period in which a location's offset from UTC is constant. A zero bound means that there is none.
+// zone is a period in which a location's offset from UTC is constant. A zero start or end means that the period is unbounded on that side.
 type zone struct {
 	start, end time.Time
 	offset     time.Duration
@@ -75,7 +75,8 @@ func (s schedule) zoneAt(t time.Time) (z zone) {
 	_, seconds := t.Zone()
 	z.offset = time.Duration(seconds) * time.Second
 	z.start, z.end = t.ZoneBounds()
-	if !z.end.IsZero() && !z.end.After(t) { // beyond a location's table of changes, ZoneBounds ends leap years a day early
+	// After the last transition that a location lists, ZoneBounds reports the end of a leap year one day too early.
+	if !z.end.IsZero() && !z.end.After(t) {
 		z.end = z.end.Add(24 * time.Hour)
 	}
 	return z

@@ -16,8 +16,8 @@ import (
 // distance between any two zones, which is the most by which an update can change an offset.
 const maxOffset = 27 * time.Hour
 
-// applyZoneData postpones state.Next if this engine's data put its wall time later. It never makes Next earlier, because that instant may
-// be the ID of the previous run, or be so long ago that it counts as missed.
+// applyZoneData postpones state.Next if this engine's time zone data maps its wall time to a later instant. It never makes Next earlier,
+// because the earlier instant may already be in the ID of the previous run, or be so long ago that it counts as missed.
 func (s schedule) applyZoneData(state *runformat.CronState) {
 	if s.followsRealTime() || state.Next.IsZero() {
 		return
@@ -28,8 +28,8 @@ func (s schedule) applyZoneData(state *runformat.CronState) {
 	state.Next = later(state.Next, s.instantOf(s.nextWallTime(state.AfterLocal)))
 }
 
-// deriveAfterLocal returns AfterLocal for a state of an earlier release, which stores only instants. If this engine would not compute Next,
-// then Next stands for the nearest matching wall time.
+// deriveAfterLocal computes AfterLocal for a state from an earlier release, which stores only instants. If this engine would compute a
+// different state.Next, it assumes that the stored one stands for the nearest wall time that matches the expression.
 func (s schedule) deriveAfterLocal(state *runformat.CronState) time.Time {
 	handled := s.reachedWallTime(state.After)
 	if s.next(state.After).Equal(state.Next) {
@@ -63,8 +63,9 @@ func (s schedule) passNext(state *runformat.CronState) {
 	s.planNext(state, wall.Sub(state.After))
 }
 
-// planAfterEdit plans the first time after state.After. old is the state before the edit. Within one zone, the new spec continues from the
-// old one's wall time, so that an edit between a time's old and new instant neither repeats nor skips it.
+// planAfterEdit plans the first time after state.After. old is the state before the edit. If the edit keeps the zone, the new spec
+// continues from the wall time that the old spec had reached. That matters if an update of the time zone data has moved a scheduled time:
+// an edit between its old and its new instant must neither repeat nor skip it.
 func (s schedule) planAfterEdit(state *runformat.CronState, old runformat.CronState) {
 	offset := s.zoneAt(state.After).offset
 	state.AfterLocal = s.reachedWallTime(state.After)
@@ -79,7 +80,8 @@ func (s schedule) planAfterEdit(state *runformat.CronState, old runformat.CronSt
 	s.planNext(state, offset)
 }
 
-// planNext sets state.Next. If this engine's data put the next wall time at or before state.After, that time keeps oldOffset from UTC.
+// planNext sets state.Next. If this engine's time zone data maps the next wall time to an instant at or before state.After, planNext
+// converts that wall time with oldOffset, the earlier offset from UTC, instead.
 func (s schedule) planNext(state *runformat.CronState, oldOffset time.Duration) {
 	if s.followsRealTime() {
 		state.AfterLocal = time.Time{}
@@ -93,7 +95,7 @@ func (s schedule) planNext(state *runformat.CronState, oldOffset time.Duration) 
 	}
 }
 
-// instantOf returns the first instant at which the clock reaches or passes wall, in UTC.
+// instantOf returns the first instant, in UTC, at which the clock reaches or passes the given wall time.
 func (s schedule) instantOf(wall time.Time) time.Time {
 	return s.findWallTime(wall, wall.Add(-maxOffset)).UTC()
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// execute is the workflow function of a schedule's own run. Each generation starts the run that its input names, waits for the next time or
-// an edit, and continues as new. The calls "step start" and "select next" are stored, so later releases must keep them.
+// execute is the workflow function of a schedule's own run. Each generation starts the run for the time Due in its input, if any, waits for
+// the next time or an edit, and continues as new. The calls "step start" and "select next" are stored, so later releases must keep them.
 func (s *Schedules) execute(c *flow.Context, input json.RawMessage) (json.RawMessage, error) {
 	state, ok := runformat.ParseCronState(input)
 	if !ok {
@@ -67,7 +67,7 @@ func (s *Schedules) startUnlessOverlapping(ctx context.Context, id string, state
 }
 
 // advance applies the edits in signals until it meets a time that needs a run, which becomes state.Due. It returns the number of signals
-// that it has applied. signals must have all edits that were stored before now.
+// that it has applied. The slice signals must contain all edits that were stored before the time in the argument now.
 func advance(state *runformat.CronState, signals []runformat.Signal, now time.Time, log *slog.Logger) (taken int, err error) {
 	state.Due = time.Time{}
 	if current, err := Spec(state.CronSpec).parse(); err == nil { // chooseLatestTime reports the error, unless an edit replaces the spec
@@ -75,7 +75,8 @@ func advance(state *runformat.CronState, signals []runformat.Signal, now time.Ti
 	}
 	for i, signal := range signals {
 		spec, isEdit := runformat.ParseCronEdit(signal)
-		if !isEdit || spec == state.CronSpec { // skip an unchanged spec; an edit would give one more missed time a run
+		// Also skip an unchanged spec. The latest missed time before each edit gets a run, so applying it could add a run.
+		if !isEdit || spec == state.CronSpec {
 			continue
 		}
 		if isDue(state, signal.At) {
@@ -94,15 +95,16 @@ func advance(state *runformat.CronState, signals []runformat.Signal, now time.Ti
 
 func isDue(s *runformat.CronState, at time.Time) bool { return !s.Next.IsZero() && !s.Next.After(at) }
 
-// applyEdit makes spec the schedule's spec from the time at, but never moves s.After back. Otherwise an edit with an old timestamp, as from
-// a slow transaction, could start runs for times before the schedule's latest run.
+// applyEdit switches the schedule to spec as of the given time, but never moves s.After back. Otherwise an edit with an old timestamp, as
+// from a slow transaction, could start runs for times before the schedule's latest run.
 func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) error {
 	old := *s
 	s.CronSpec = spec
 	s.After = later(s.After, at).UTC()
 	s.AfterLocal = time.Time{}
 	s.Next = time.Time{}
-	if spec.Cron == "" { // forget the last run, as the schedule does if its own run finishes before the next edit
+	// The edit is a Delete. Forget the last run, which is also forgotten if the schedule's own run finishes before the next edit.
+	if spec.Cron == "" {
 		s.LastRun = time.Time{}
 		return nil
 	}
@@ -113,7 +115,7 @@ func applyEdit(s *runformat.CronState, spec runformat.CronSpec, at time.Time) er
 	return err
 }
 
-// chooseLatestTime makes the latest time up to limit due, and skips the earlier ones.
+// chooseLatestTime sets s.Due to the latest scheduled time that is not after limit, and skips the earlier ones.
 func chooseLatestTime(s *runformat.CronState, limit time.Time) error {
 	current, err := Spec(s.CronSpec).parse()
 	for err == nil && isDue(s, limit) {
