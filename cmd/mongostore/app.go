@@ -29,7 +29,7 @@ type app struct {
 	countsCompleted  bool // count completed deliveries too, which is slow if the outbox has many
 	guessesStatuses  bool // the application's Config.FinishedStatuses are unknown, so the defaults apply
 
-	commands      []subcommand // the variable subcommands, which a subcommand cannot use without an initialization cycle
+	commands      []subcommand // same as the package variable subcommands; a subcommand that used that would cause an initialization cycle
 	line          commandLine
 	uriSource     string   // the flag or variable that set uri
 	warnings      []string // printed by connect, so that a usage error before then remains a single line
@@ -152,8 +152,8 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 }
 
 // checkEmptyFilters rejects a filter whose value is empty. Otherwise `discard -execution order-7 -cause "$CAUSE"` with an unset variable
-// would discard all dead letters of order-7. A subcommand with allowsEmptyFilters only warns, unless -ids is set, because earlier releases
-// let scripts pass optional filters to it in this way.
+// would discard all dead letters of order-7. A subcommand with allowsEmptyFilters only warns, because scripts written for earlier releases
+// pass an empty value to omit a filter. That exception does not apply if -ids is set.
 func (a *app) checkEmptyFilters() (err error) {
 	rejects := !a.line.cmd.allowsEmptyFilters || a.line.isSet("ids")
 	a.line.flags.Visit(func(f *flag.Flag) {

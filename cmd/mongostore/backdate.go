@@ -52,8 +52,9 @@ func backdateCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// checkBackdate returns an error if backdating cannot help: the run is not paused, has no unread signal with this name, or stops waiting
-// for the signal by the time at. Without this check, the operator would see a success and resume the run, which would then time out.
+// checkBackdate returns an error if backdating cannot help: the run is not paused, has no unread signal with this name, or waits with a
+// deadline that is not later than the signal's new time. Without this check, the operator would see a success and resume the run, which
+// would then time out.
 func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Time) error {
 	state := decodeState(run)
 	id := run.Summary.ID

@@ -48,7 +48,8 @@ func (a *app) warnOfExpiredAncestors(ctx context.Context, run *mongostore.Inspec
 	}
 }
 
-// warnOfExpiredParent checks the parent of child in the selected queue. It returns that parent, or nil if the parent has been replaced.
+// warnOfExpiredParent warns if the parent of child may have stopped waiting for it. The selected queue must be the parent's. It returns the
+// parent, or nil if the run that now has the parent's ID has no record of starting child.
 func (a *app) warnOfExpiredParent(ctx context.Context, child *mongostore.Inspection) (*mongostore.Inspection, error) {
 	id := child.Summary.ParentID
 	x, err := a.newExecutionBackend(ctx)
@@ -73,7 +74,7 @@ func (a *app) warnOfExpiredParent(ctx context.Context, child *mongostore.Inspect
 	if state.TimedOut || slices.Contains(expiredWaits(d.Pending, state, a.now()), runformat.DeadlineCall) {
 		expired = append(expired, runformat.DeadlineCall)
 	}
-	if decodeState(child).Parent.Attached { // a child of RunChild cannot be a source
+	if decodeState(child).Parent.Attached { // only a child of StartChild is attached, and a Select can wait only for such a child
 		expired = slices.Concat(expired, timedOutSelects(d.Checkpoints[start:]), expiredSelectsOn(child.Summary.ID, d, state, a.now()))
 	}
 	if len(expired) > 0 {
@@ -83,7 +84,8 @@ func (a *app) warnOfExpiredParent(ctx context.Context, child *mongostore.Inspect
 	return parent, nil
 }
 
-// timedOutSelects returns the quoted names of the calls of Select that have timed out. A checkpoint does not record their sources.
+// timedOutSelects returns the quoted names of the Select calls that have timed out. It cannot filter them by child, because a checkpoint
+// does not record which signals or children a Select waited for.
 func timedOutSelects(checkpoints []flow.Checkpoint) (names []string) {
 	for _, cp := range checkpoints {
 		if cp.Kind == runlog.KindTimeout && runformat.ParseCall(cp.Name).Kind == runformat.SelectKind {
@@ -93,8 +95,8 @@ func timedOutSelects(checkpoints []flow.Checkpoint) (names []string) {
 	return names
 }
 
-// expiredSelectsOn returns the quoted names of the pending calls of Select that have expired, and that may wait for the child. Only a
-// strict run records their sources.
+// expiredSelectsOn returns the quoted names of the pending Select calls that have expired, and that may wait for the child. Only a strict
+// run records which signals and children a Select waits for. In any other run, every expired Select therefore counts.
 func expiredSelectsOn(childID string, parent *flow.Description, state *runformat.State, now time.Time) (names []string) {
 	for _, name := range expiredWaits(parent.Pending, state, now) {
 		var sources []string

@@ -128,7 +128,7 @@ func hasIndexWithKeys(ctx context.Context, coll *mongo.Collection, spec indexes.
 func (a *app) findAnyID(ctx context.Context, name string, ids []string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	const overheadBytes = 1 << 10 // added to the size of each ID, so that a batch holds only a few thousand
+	const overheadBytes = 1 << 10 // overstates the size of each ID, so that a batch holds only a few thousand IDs
 	for _, batch := range mongox.SplitBatches(ids, func(id string) int { return len(id) + overheadBytes }) {
 		doc, err := a.collection(name).FindOne(ctx, document.AnyID(batch), options.FindOne().SetProjection(document.OnlyID)).Raw()
 		if !errors.Is(err, mongo.ErrNoDocuments) {

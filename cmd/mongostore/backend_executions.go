@@ -158,7 +158,8 @@ func entriesFromAllPages[T any](toEntry func(T) pendingOrDeadEntry, fetchPage fu
 // would read that execution n times.
 type entryCache map[string]map[string]pendingOrDeadEntry
 
-// find returns the entry with the given ID. It calls read to get the entries of the execution that the ID names.
+// find returns the entry with the given ID, which contains the ID of the execution that owns the entry. Unless that execution is cached,
+// find calls the function read to get its entries.
 func (c *entryCache) find(id string, read func(owner string) ([]pendingOrDeadEntry, error)) (e pendingOrDeadEntry, found bool, err error) {
 	owner := admin.ExecutionIDOfEntryID(id)
 	byID, cached := (*c)[owner]

@@ -15,7 +15,7 @@ type runBackend struct {
 	*executionBackend
 }
 
-// backend returns x, or its runBackend if x holds a queue.
+// backend returns x, wrapped in a runBackend if its store is a queue of workflow runs.
 func (x *executionBackend) backend() backend {
 	if x.engine != nil {
 		return runBackend{executionBackend: x}

@@ -48,7 +48,7 @@ func buryCommand(flags *flag.FlagSet) commandFunc {
 		}
 		sortInDeliveryOrder(found) // the outbox can bury only the first delivery of a key, so bury them in order
 		if !a.useOutbox {
-			slices.Reverse(found) // bury the last entry first; otherwise a relay could deliver the next entry before it is buried
+			slices.Reverse(found) // go from last to first; otherwise burying one entry would let a relay deliver the next selected one
 		}
 		set := &changeSet{app: a}
 		for _, e := range found {

@@ -42,10 +42,10 @@ type errorCauseCount struct {
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ
-	Remedy  string    `json:"remedy,omitempty"`  // set only for a causes.Difference; it is the remedy for the first such run
+	Remedy  string    `json:"remedy,omitempty"`  // set only for blocked runs with a causes.Difference; taken from the first run
 }
 
-// causeCounts holds the counts by causes.Group.
+// causeCounts holds a count for each cause. The key is the error text with * for the details that vary; see causes.Group.
 type causeCounts map[string]*errorCauseCount
 
 func (all causeCounts) add(text string, failedAt time.Time) {

@@ -92,12 +92,12 @@ func (a *app) applyEach(ctx context.Context, c plannedChange, changes ...itemCha
 	return (&changeSet{app: a, changes: changes}).apply(ctx, c)
 }
 
-// executionPlanner decides how to change an execution. The returned change must not refer to the inspection: all changes are planned before
-// the first is applied, so every selected document would stay in memory.
+// executionPlanner decides how to change an execution. The returned closure must not capture the inspection. All changes are planned before
+// the first is applied, so the documents of all selected executions would otherwise be in memory at once.
 type executionPlanner func(x *executionBackend, in *mongostore.Inspection) (itemChange, error)
 
-// changeExecutions plans a change for each execution that ids name, directly or by one of its entries, and then
-// applies them. An unknown execution stops the command before anything is changed.
+// changeExecutions plans a change for each selected execution, and then applies the changes. An element of ids is the ID of an execution or
+// of one of its entries. An unknown execution stops the command before anything is changed.
 func (a *app) changeExecutions(ctx context.Context, ids []string, effect string, plan executionPlanner) error {
 	x, err := a.openExecutions(ctx)
 	if err != nil {

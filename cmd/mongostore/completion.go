@@ -82,8 +82,8 @@ func completionCommand(*flag.FlagSet) commandFunc {
 	}
 }
 
-// fill inserts the words into a script. separator joins the alternatives of a case, and caseFormat formats the name, flags and
-// arguments of one subcommand.
+// fill replaces the placeholders of a script, such as @COMMANDS@, with the words in t. The alternatives of a shell pattern are joined with
+// separator. caseFormat is the format of one subcommand's branch, and takes its name, flags and arguments.
 func (t *completionTable) fill(script, separator, caseFormat string) string {
 	var cases strings.Builder
 	for _, c := range t.commands {

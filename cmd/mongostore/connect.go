@@ -101,8 +101,8 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 	return x.backend(), nil
 }
 
-// checkStoreSelection rejects or warns of flags that may select another store than the user intends. An empty value
-// usually comes from an unset variable.
+// checkStoreSelection checks for flags that may select a different store than the user intends, and returns an error or adds a warning. For
+// example, an empty -db or -prefix usually comes from an unset shell variable.
 func (a *app) checkStoreSelection() error {
 	cmd := a.line.cmd
 	line := &a.line

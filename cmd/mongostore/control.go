@@ -18,7 +18,7 @@ import (
 
 // runChange is a change of workflow runs.
 type runChange struct {
-	effectDescription, successHint string // these and preview are as in plannedChange
+	effectDescription, successHint string // these two fields and preview are copied to plannedChange
 	preview                        *runquery.Preview
 	createsRun                     bool // if true, an unknown ID is not an error, and check gets an empty inspection
 	// check returns a skipError if the run needs no change or would reject it. It is also called without -yes, so that a dry run does not
@@ -187,7 +187,7 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 }
 
 // checkNamesOfSignal rejects a signal name or a key that looks like a typing mistake; see checkNewName. A name that the run is waiting for
-// is always accepted. The caller has already handled a key that the run has had.
+// is always accepted. Any key is new here, because the caller has already skipped a run that has had a signal with that key.
 func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) error {
 	switch {
 	case !run.Summary.FinishedAt.IsZero(): // a finished run is skipped; a usage error here would also stop the signals to the other runs
@@ -198,8 +198,8 @@ func (a *app) checkNamesOfSignal(run *mongostore.Inspection, name, key string) e
 	return cmp.Or(a.checkNewName("NAME", name), a.checkNewSignalKey(key))
 }
 
-// noteOtherAwaitedSignals prints a note if the run is waiting for other signals than name, which may then be misspelled. This is not an
-// error, because a signal may be sent before the run waits for it.
+// noteOtherAwaitedSignals prints a note if the run is waiting only for signals with other names, which suggests a misspelled name. This is
+// not an error, because a signal may be sent before the run waits for it.
 func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	var awaited []string
 	for _, signal := range runformat.Parse(run.Data).AwaitedSignals() {
@@ -211,7 +211,8 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	}
 }
 
-// noteLateSignal prints a note if a held wait for this signal has expired. Such a run still seems to be waiting, but ignores a new signal.
+// noteLateSignal prints a note if the run's wait for this signal is past its deadline, but an unread signal keeps the wait from timing out
+// (see flow.Context.GuardSignals). Such a run still seems to be waiting, but the wait ignores a signal that is sent now.
 func (a *app) noteLateSignal(run *mongostore.Inspection, name string) {
 	state := decodeState(run)
 	if !state.HasHeldWait() {
@@ -303,8 +304,8 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// explainCancellation says which call of an unfinished run has received the cancellation, and what to do if the run does not end. It
-// returns "" if no call has, or if the run is already undoing its actions.
+// explainCancellation says which call of an unfinished run has returned flow.ErrCancelled, and what to do if the run does not end. It
+// returns "" if there is no such call, or if the run is already undoing its actions.
 func (a *app) explainCancellation(id, status string, run *runformat.State) string {
 	if reason := run.ExplainCancellation(status); reason != "" {
 		return reason + "; if a step keeps failing, see `mongostore help resolve`; to stop the run without undoing its effects, use " +

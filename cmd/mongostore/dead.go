@@ -88,7 +88,8 @@ func addDeadLetterSelection(flags *flag.FlagSet) *deadLetterSelection {
 	return s
 }
 
-// selectedDeadLetters holds dead letters without their payloads and causes, and counts the causes.
+// selectedDeadLetters holds the dead letters to requeue or discard. To save memory, it drops their payloads and error texts, and keeps only
+// a count for each cause.
 type selectedDeadLetters struct {
 	letters []pendingOrDeadEntry
 	causes  causeCounts
@@ -137,8 +138,8 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 	return store, found, nil
 }
 
-// changeDeadLetters returns a plannedChange that calls change with 100 letters at a time. If some letters stay unchanged, the error says so
-// with ifSkipped, which completes the sentence "3 dead letters were ...".
+// changeDeadLetters returns a plannedChange that passes the dead letters to the function change, 100 at a time. If some stay unchanged, the
+// plannedChange fails with an error such as "3 dead letters were ...", and ifSkipped completes that sentence.
 func (a *app) changeDeadLetters(
 	letters []pendingOrDeadEntry, change func(context.Context, []pendingOrDeadEntry) (int, error), ifSkipped string,
 ) plannedChange {

@@ -70,7 +70,8 @@ func (x *executionBackend) planDelete(in *mongostore.Inspection) (itemChange, er
 	case admin.HasChildrenToCancel(in):
 		return nil, cannotChange(name+" has yet to cancel its children", "see "+a.suggest("show", s.ID))
 	case len(runformat.Parse(in.Data).Tickets) > 0:
-		// The run has a ticket of a limit. Engine.Delete may refuse it even without a lease, because an interrupted step may still be running.
+		// The run has a slot of a limit, or waits for one. Engine.Delete may return ErrConflict even if the run is not leased, because an
+		// interrupted step may still be running.
 		remove = x.engine.Delete
 		conflict = cannotChange(name+" keeps a slot of a limit until its running steps have returned or their lease has expired",
 			"run the command again later")

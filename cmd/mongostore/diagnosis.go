@@ -68,7 +68,7 @@ func diagnoseServer(s description.Server, servers description.Topology) serverDi
 	case s.Kind != 0:
 		return serverDiagnosis{state: "is a " + s.Kind.String(), fix: addressFix}
 	case servers.Kind == description.TopologyKindSingle && servers.SetName != "":
-		// For a direct connection, the driver reports both cases in the message alike.
+		// For a direct connection, the driver reports a server that does not answer and one outside the named replica set in the same way.
 		return serverDiagnosis{state: "does not answer or is not a member of replica set " + servers.SetName, fix: "check replicaSet and the address in the connection string"}
 	}
 	return serverDiagnosis{state: "is not responding", fix: addressFix}

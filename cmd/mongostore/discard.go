@@ -61,8 +61,8 @@ func (r runBackend) rejectNeededDeadLetters(ctx context.Context, letters []pendi
 			return err
 		}
 		isThisEvent := func(d mongostore.DeadLetter) bool { return d.Entry.EntryID() == e.ID && admin.CancelsChildren(d.Entry) }
-		// The event that cancels a terminated run's children may be discarded: no run waits for it, and the run cannot be deleted while the event
-		// exists.
+		// The event that cancels a terminated run's children may be discarded, because no run waits for it. Refusing would also keep the
+		// terminated run from being deleted, which is impossible while the event exists.
 		if slices.ContainsFunc(run.Dead, isThisEvent) {
 			a.logf("without %s, children of %s may keep running; cancel them yourself", shellQuoteID(e.ID), a.nameItem(e.Execution))
 			continue

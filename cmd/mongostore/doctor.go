@@ -80,8 +80,8 @@ type checkup struct {
 	*app
 	database    *mongo.Database
 	collections map[string]*mongo.CollectionSpecification // by name
-	// knowsOnlyNames is true if the user may not list collections. The field collections then has only the readable ones, without their
-	// options.
+	// knowsOnlyNames is true if the user lacks the listCollections privilege. The map above then has only the collections that the user may
+	// access, and lacks their options.
 	knowsOnlyNames      bool
 	forbidden           map[string]bool // collections that the user cannot read; they might not exist
 	settings            *storedSettings
@@ -200,8 +200,8 @@ func (x *checkup) runCheck(ctx context.Context, name string, check doctorCheck) 
 		return ctx.Err()
 	case errors.Is(err, errNotApplicable):
 	case mongox.HasCode(err, mongox.CodeUnauthorized) && !x.skipRemainingChecks:
-		// A missing privilege is only a note, unless it also stops the remaining checks. Then the next case reports a problem, so that doctor
-		// does not exit with 0.
+		// A missing privilege is only a note. But if the check has also set skipRemainingChecks, the next case reports the error as a problem, so
+		// that doctor does not exit with 0 after skipping those checks.
 		x.skipCheck(x.toExitError(err).problem, readRoleAdvice)
 	case err != nil:
 		f := x.toExitError(err)

@@ -135,7 +135,7 @@ func ofExecutions(check doctorCheck) doctorCheck {
 	}
 }
 
-// ofStores leaves a check out if the database has only queues, which are checked separately.
+// ofStores leaves a check out if x has no store to check. That happens if the database has only queues, each of which has its own checkup.
 func ofStores(check doctorCheck) doctorCheck {
 	return func(ctx context.Context, x *checkup) error {
 		if len(x.requiredCollections()) == 0 {

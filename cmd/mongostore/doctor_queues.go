@@ -49,8 +49,9 @@ func (x *checkup) findQueues(ctx context.Context) (err error) {
 	return err
 }
 
-// discoverQueuesWithFailedSetup returns the queues that have only an empty collection without indexes. Setup leaves that state if the
-// server rejects the indexes. discoverQueues alone takes it for a plain store, so doctor would only advise another prefix.
+// discoverQueuesWithFailedSetup finds queues whose executions collection has none of the required indexes. Setup leaves such a collection,
+// empty, if the server rejects the indexes. discoverQueues would normally take it for an execution store with another prefix, so doctor
+// would only suggest -prefix instead of reporting the failed Setup.
 func (x *checkup) discoverQueuesWithFailedSetup(ctx context.Context) ([]string, error) {
 	var unindexed []string
 	for name := range x.collections {

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for runs that differ from the
-// deployed code, for other runs that a bug blocks, and for runs whose step keeps failing.
+// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for runs whose stored data does not match
+// the deployed workflow code, for runs that another bug blocks, and for runs whose step keeps failing.
 func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend) error {
 	var blocked, failing failureGroup
 	byDifference := map[string]*failureGroup{}
@@ -41,8 +41,8 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	return nil
 }
 
-// reportDifferences reports the runs that are blocked because the deployed code differs from what they have stored. groups has the
-// runs for each such difference. The five largest groups get a finding each, and one more finding counts the rest.
+// reportDifferences reports the runs that are blocked because the deployed workflow code does not match their stored data. The map has one
+// group of runs for each such difference. The five largest groups get a finding each, and one more finding counts the rest.
 func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	const maxShown = 5
 	keys := slices.Sorted(maps.Keys(groups))
@@ -56,7 +56,7 @@ func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	}
 }
 
-// reportBlockedRuns adds a finding for g. fix is the start of the advice, and the function appends the commands that retry or end the runs.
+// reportBlockedRuns adds a finding for g. The advice begins with the text in fix, and ends with the commands that retry or end the runs.
 func (x *checkup) reportBlockedRuns(g *failureGroup, fix string) {
 	fix += g.suggestRetry(x.app)
 	if !g.example.IsSchedule() {
@@ -115,8 +115,8 @@ func summarizeError(text string) string {
 	return truncate(line, maxRunes)
 }
 
-// checkSchedules reports the schedules of Workflow.Schedule that start no runs. It is left out if the queue has none. It does not read the
-// editable schedules of cron.Register, of which a queue may have very many.
+// checkSchedules reports the schedules of Workflow.Schedule that start no runs. The check is left out if the queue has no schedule of that
+// kind. It does not read the editable schedules of cron.Register, because a queue may have very many.
 func checkSchedules(ctx context.Context, x *checkup) error {
 	if !x.useFlow || !x.hasExecutionsCollection() {
 		return errNotApplicable

@@ -163,7 +163,7 @@ func (p privilege) allows(db, coll, action string) bool {
 	return slices.Contains(p.Actions, action) && (p.Resource.AnyResource || matches(p.Resource.DB, db) && matches(p.Resource.Collection, coll))
 }
 
-// probeTimeout limits a command that a healthy server answers at once. The findings state it as 5 s.
+// probeTimeout limits a command that a healthy server answers at once. Several of doctor's messages hard-code it as "5 s".
 const probeTimeout = 5 * time.Second
 
 // checkMajorityWrites sends a no-op update to test whether a majority of the replica set acknowledges writes.

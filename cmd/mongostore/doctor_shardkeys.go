@@ -40,7 +40,7 @@ func (x *checkup) shardableCollections() []shardableCollection {
 	return append(executions, outbox...)
 }
 
-// skipWithoutCatalog reports whether the catalog is unavailable, and if so notes that the check was skipped.
+// skipWithoutCatalog reports whether the sharding catalog in the config database could not be read. If so, it records the check as skipped.
 func (x *checkup) skipWithoutCatalog() bool {
 	if x.cluster == nil {
 		x.skipCheck("cannot read the config database", catalogAdvice)

@@ -27,9 +27,9 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	// A shard that holds no data of the stores has no probe, so also send dbStats, which reaches every shard. From MongoDB 7.0, a router
-	// reports any shard's error in dbStats as OperationFailed, which hides whether the shard is down. listDatabases keeps the shard's error
-	// code, so its result decides that case.
+	// probeShards queries only the shards that hold data of the stores, so also send dbStats, which reaches every shard. From MongoDB 7.0, a
+	// router reports any shard's error in dbStats as OperationFailed, which hides whether the shard is down. If dbStats fails, the error of
+	// listDatabases therefore decides, because that command keeps the shard's error code.
 	listNames := bson.D{{Key: "listDatabases", Value: 1}, {Key: "nameOnly", Value: true}}
 	stats := make(chan error, 1)
 	list := make(chan error, 1)
@@ -54,7 +54,8 @@ func checkShardsAvailable(ctx context.Context, x *checkup) error {
 	return nil
 }
 
-// readCluster sets x.cluster if the user may read the catalog. Otherwise it adds a finding.
+// readCluster sets x.cluster from the sharding catalog in the config database. It adds a finding instead if the user may not read that
+// database, or if the config servers do not answer.
 func (x *checkup) readCluster(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -82,7 +83,8 @@ func (x *checkup) reportUnavailable(shard string) {
 		"start or resume its members, and check that it has a primary that the routers can reach; sh.status() lists the members")
 }
 
-// describeUnprobedShard names the candidates for an unavailable shard when every probe was answered. They are the shards without a probe.
+// describeUnprobedShard names the shards that probeShards does not query. If some shard is unavailable although all queried shards have
+// answered, it must be one of those.
 func (x *checkup) describeUnprobedShard() string {
 	var candidates []string
 	if x.cluster != nil {
@@ -94,8 +96,8 @@ func (x *checkup) describeUnprobedShard() string {
 	return "shard " + strings.Join(candidates, " or ")
 }
 
-// probeShards calls send for all probes at once. It returns the shards that did not answer, and the first other
-// error.
+// probeShards calls the function send concurrently for each shardkey.Probe, which is a query that reaches exactly one shard. It returns the
+// shards that did not answer, and the first error of any other kind.
 func (x *checkup) probeShards(send func(shardkey.Probe) error) (silent []string, err error) {
 	if x.cluster == nil {
 		return nil, nil

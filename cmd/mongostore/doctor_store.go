@@ -66,7 +66,8 @@ func (x *checkup) checkCollections(ctx context.Context, main, notifications stri
 	setup := x.setupCommandFor(main == x.names.deliveries, "")
 	callSetup := "run " + setup
 	fullName := x.dbName + "." + main
-	// A failed Setup stores nothing that would tell it from one that was never called, and doctor must not build an index to find out.
+	// The database does not show whether Setup has failed or was never called, so the advice covers both cases. Only an attempt to build an
+	// index could show more, and doctor must not make one.
 	buildIndexes := callSetup + ". If that fails, the server may lack partial indexes; see docs/servers.md#tested-versions"
 	switch {
 	case len(state.Missing) == len(want):
@@ -124,7 +125,8 @@ func (x *checkup) checkNotificationCollection(name, callSetup string) {
 	}
 }
 
-// setupCommandFor returns the quoted command that sets up the outbox, or else the selected queue or execution store.
+// setupCommandFor returns a setup command in backquotes. It is for the outbox if isOutbox is true, and otherwise for the selected queue or
+// execution store.
 func (x *checkup) setupCommandFor(isOutbox bool, flags string) string {
 	if isOutbox {
 		return "`mongostore " + x.withOutbox("setup") + flags + " -yes`"

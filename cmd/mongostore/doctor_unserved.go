@@ -77,7 +77,7 @@ func allOf(conditions ...any) bson.M { return bson.M{"$and": conditions} }
 
 func hasType(path, name string) bson.M { return bson.M{"$eq": bson.A{bson.M{"$type": path}, name}} }
 
-// readWorkGroups returns the groups with leased or overdue work, by name. Like Stats, it reads all pending work.
+// readWorkGroups returns the groups with leased or overdue work, sorted by name. Like Stats, it reads all pending work.
 func readWorkGroups(ctx context.Context, coll *mongo.Collection, pending bson.M, namePath string, isLeased, isOverdue bson.M) (groups []workGroup, err error) {
 	count := func(condition bson.M) bson.M { return bson.M{"$sum": bson.M{"$cond": bson.A{condition, 1, 0}}} }
 	name := bson.M{"$cond": bson.A{hasType(namePath, "string"), namePath, ""}}
@@ -105,7 +105,7 @@ func (s workSplit) unservedNames() (names []string) {
 	return names
 }
 
-// hasServedBacklog reports whether a group has overdue work although workers hold some of its work.
+// hasServedBacklog reports whether a group has both overdue and leased work, which means that workers serve it but do not keep up.
 func (s workSplit) hasServedBacklog() bool {
 	return slices.ContainsFunc(s.groups, func(g workGroup) bool { return g.Overdue > 0 && g.Leased > 0 })
 }

@@ -16,7 +16,7 @@ import (
 // backlogHints holds the parts of a fix that depend on the store.
 type backlogHints struct {
 	storeFlag string // such as " -outbox" or ""
-	worker    string // the thing to check if no worker is active
+	worker    string // completes the advice "check that ...", which is printed if no worker is active
 }
 
 func checkExecutionBacklog(ctx context.Context, x *checkup) error {
@@ -82,7 +82,7 @@ func (x *checkup) reportLastingFailure(ctx context.Context, store backend, store
 	return nil
 }
 
-// reportCounts reports the counts that call for an action.
+// reportCounts adds findings for long-running, dead-lettered, retrying and paused work.
 func (x *checkup) reportCounts(s storeStats, storeFlag string) {
 	if n := s.countByName("long_running"); n > 0 && x.useFlow {
 		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
@@ -130,9 +130,9 @@ func (s storeStats) countByName(name string) int64 {
 	return 0
 }
 
-// checkEntriesInvisibleToRelays finds pending entries that no relay will deliver. Relays find work by an
-// execution's due_at field. The Python library harel never writes that field, and a process with different
-// Config.RelayKinds may omit it. Only the oldest entries are read, because undelivered ones end up there.
+// checkEntriesInvisibleToRelays finds pending entries that no relay will deliver. Relays find work by an execution's due_at field. The
+// Python library harel never writes that field, and a process with different Config.RelayKinds may omit it. The check reads only the oldest
+// entries, because an entry that is never delivered eventually becomes one of the oldest.
 func checkEntriesInvisibleToRelays(ctx context.Context, x *checkup) error {
 	if x.settingsErr != nil {
 		x.skipCheck("the application's settings could not be read", "see the check settings")

@@ -82,7 +82,8 @@ func (a *app) toExitError(err error) *exitError {
 	if !errors.Is(err, mongostore.ErrUnknownOutcome) {
 		return cause
 	}
-	// The cause alone would imply that nothing was changed. An interruption keeps its higher exit code.
+	// The error that caused the unknown outcome would, on its own, suggest that nothing was changed. The exit code is exitServerError, except
+	// that exitInterrupted, which is higher, is kept.
 	return &exitError{max(cause.exitCode, exitServerError), "the change may or may not have been applied: " + cause.problem,
 		cmp.Or(cause.suggestedFix, "run the command again")}
 }

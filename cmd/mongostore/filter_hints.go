@@ -52,7 +52,8 @@ func (a *app) explainFailure(ctx context.Context, err error) error {
 	return err
 }
 
-// hintAmong prints that no item has value. It suggests the most similar of the stored values, or lists the first few if none is similar.
+// hintAmong reports that a filter's value matches nothing. It suggests the most similar of the stored values, or lists the first few if
+// none is similar.
 func (a *app) hintAmong(problem, value string, stored []string) {
 	const maxListed = 10
 	hint := didYouMean(nearestName(value, stored))

@@ -23,7 +23,8 @@ type commandLine struct {
 	args       []string
 	stdinIndex []int             // the positions in args of each "-" before "--"
 	given      map[string]string // the last value of each flag
-	// The given flags, quoted and each after a space, to repeat in a command that is suggested for another queue.
+	// queryFlags holds the subcommand's own flags and -json from the command line, quoted and each after a space. They are repeated when the
+	// same command is suggested for a queue.
 	queryFlags   string
 	hasSeparator bool // "--" precedes some of args
 
@@ -170,7 +171,8 @@ func (c *commandLine) set(f *flag.Flag, value string) error {
 	return nil
 }
 
-// normalizeValue converts text to the syntax that package flag expects for a value of the same type as current.
+// normalizeValue converts text to the syntax that package flag expects, such as "1d" to "24h0m0s". The argument current is the flag's
+// present value, of which only the type matters.
 func normalizeValue(current any, text string) (string, error) {
 	switch current.(type) {
 	case bool:
@@ -198,7 +200,7 @@ func normalizeValue(current any, text string) (string, error) {
 }
 
 // checkWordAfterBool catches a mistake such as "-yes false". A Boolean flag takes no separate value, so that would set -yes and pass
-// "false" as an ID. It is an error if the subcommand changes data, and otherwise only a suspicion.
+// "false" as an ID. It is an error if the subcommand changes data, and is otherwise only recorded in c.suspicion.
 func (c *commandLine) checkWordAfterBool(name, word string) error {
 	isWord := isBoolWord(word)
 	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"
@@ -262,7 +264,7 @@ func (c *commandLine) suspectPastedText(subject, text string) {
 	}
 }
 
-// suspect records the first suspicion only, because later ones usually follow from it.
+// suspect sets c.suspicion unless it is already set, because later typing errors usually follow from the first.
 func (c *commandLine) suspect(format string, args ...any) {
 	if c.suspicion == "" {
 		c.suspicion = fmt.Sprintf(format, args...)

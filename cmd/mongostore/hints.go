@@ -28,7 +28,7 @@ func (a *app) withOutbox(args string) string {
 	return args + a.givenFlags("db", "outbox-prefix") + " -outbox"
 }
 
-// givenFlags returns those of the named flags that are on the command line, each after a space.
+// givenFlags returns the named flags with their values, each after a space. It omits those that are not on the command line.
 func (a *app) givenFlags(names ...string) (flags string) {
 	for _, name := range names {
 		if value, given := a.line.given[name]; given {

@@ -50,8 +50,8 @@ func (a *app) readStdinJSON(ctx context.Context) (string, error) {
 	return strings.TrimPrefix(text, "\ufeff"), err
 }
 
-// findJSONError returns the byte offset and the reason of an error in text, or no reason if text is one JSON value.
-// The reason quotes at most one character, because text may be a connection string.
+// findJSONError returns the byte offset and the reason of a syntax error in text. The reason is empty if text is one valid JSON value. It
+// quotes at most one character, because text may be a misplaced connection string with a password.
 func findJSONError(text string) (offset int, reason string) {
 	for i, r := range text { // package json accepts invalid UTF-8 in a string
 		if r == utf8.RuneError && !strings.HasPrefix(text[i:], "\ufffd") {

@@ -86,7 +86,7 @@ func (a *app) openLimits(ctx context.Context, names ...string) (*limits.Set, err
 	return limits.Open(x.Store)
 }
 
-// existingLimits returns the limits of the queue whose runs are in store, or nil if no engine has declared any.
+// existingLimits returns the limits of a queue, given the store of its runs. It returns nil if no engine has declared any.
 func existingLimits(ctx context.Context, runs *mongostore.Store) (*limits.Set, error) {
 	set, err := limits.Open(runs)
 	if err != nil {

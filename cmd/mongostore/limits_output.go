@@ -9,7 +9,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/limits"
 )
 
-// The numbers of keys that the text output shows, apart from those with an override.
+// The maximum number of keys that the text output shows for a limit: when it lists all limits, and when it shows only one. Keys with an
+// override are always shown.
 const (
 	maxKeysOfEachLimit = 5
 	maxKeysOfOneLimit  = 50
@@ -205,7 +206,7 @@ func (a *app) describeWaiting(r *limits.Report) string {
 	return "0"
 }
 
-// printKeys prints the fullest keys, and all that have an override.
+// printKeys prints the first maxKeys keys of the report, which are the fullest, and also every key that has an override.
 func (a *app) printKeys(r *limits.Report, maxKeys int) {
 	if len(r.Keys) == 0 || len(r.Keys) == 1 && r.Keys[0].Key == "" && r.Keys[0].Quota == (limits.Quota{}) { // the limit is used without keys
 		return
@@ -237,7 +238,8 @@ func (a *app) printKeys(r *limits.Report, maxKeys int) {
 	}
 }
 
-// printSlots lists the runs that hold slots. It begins with the keys whose other work has waited longest, because the list is truncated.
+// printSlots lists the runs that hold slots. The list is truncated, so it begins with the keys for which other runs or steps have waited
+// longest.
 func (a *app) printSlots(r *limits.Report, slots []limits.Slot) {
 	if len(slots) == 0 {
 		return

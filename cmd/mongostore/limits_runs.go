@@ -14,7 +14,8 @@ func waitingTicketsOf(snapshot []byte) []runformat.IssuedTicket {
 	return slices.DeleteFunc(runformat.Parse(snapshot).Tickets, func(t runformat.IssuedTicket) bool { return !t.IsWaiting() })
 }
 
-// limitWait says which limit a WAITING run waits for, and where to see it. It returns "" if there is none.
+// limitWait returns a message that names the limit for which a WAITING run waits, and the command that shows that limit. It returns "" if
+// the run waits for no limit.
 func (x *executionBackend) limitWait(in *mongostore.Inspection) string {
 	waiting := waitingTicketsOf(in.Data)
 	if len(waiting) == 0 {

@@ -123,7 +123,9 @@ func (x *executionBackend) resolveStatuses(ctx context.Context, values []string)
 			parts = []string{admin.TrimInvisible(value)}
 		default:
 			if len(parts) == 1 {
-				parts[0] = trimBlank(value) // trim only blanks, and look the result up; a stored status may end with another invisible character
+				// Trim only white space, byte order marks and zero-width spaces for now, so that the recursive call looks that form up before it trims
+				// more. A stored status may end with an invisible character that TrimInvisible would remove, as some emoji do.
+				parts[0] = trimBlank(value)
 			}
 			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
 				return nil, err

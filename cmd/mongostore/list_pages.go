@@ -40,7 +40,8 @@ func followCursors(
 	}
 }
 
-// listPaused calls List only for the first page. No index has paused executions in ID order, so List examines them all for each page.
+// listPaused lists paused executions in ID order. No index has them in that order, so each call of List examines all of them. listPaused
+// therefore calls List only for the first page. It then reads the remaining IDs once, and fetches those executions in batches.
 func (x *executionBackend) listPaused(ctx context.Context, opts mongostore.ListOptions) summaryPages {
 	const pageSize = 1000
 	return func(yield func([]mongostore.Summary, error) bool) {
@@ -72,7 +73,7 @@ func (x *executionBackend) listPaused(ctx context.Context, opts mongostore.ListO
 	}
 }
 
-// readMatching returns the executions with these IDs that match opts. Like List, it reports and includes a damaged one.
+// readMatching returns the executions with these IDs that match opts. Like List, it warns of a damaged execution and includes it.
 func (x *executionBackend) readMatching(ctx context.Context, ids []string, opts mongostore.ListOptions) ([]mongostore.Summary, error) {
 	rows, err := x.runQueries().Find(ctx, ids)
 	var items []mongostore.Summary

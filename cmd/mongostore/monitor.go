@@ -84,7 +84,8 @@ func (a *app) printMonitorStarted(s monitorStarted) error {
 	return nil
 }
 
-// newMonitor returns the pages of the selected store. If the flags select none, they show every part of the database.
+// newMonitor returns the web monitor for the queue or outbox that the flags select. Without such a flag, the monitor shows all stores and
+// queues of the database.
 func (a *app) newMonitor(ctx context.Context, opts monitor.Options) (http.Handler, error) {
 	if a.useOutbox {
 		o, err := a.openOutbox(ctx)

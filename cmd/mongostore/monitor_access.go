@@ -77,7 +77,8 @@ func (m *monitorAccess) resolve(getenv func(string) string) (address *net.TCPAdd
 	return address, access, nil
 }
 
-// networkOf keeps 0.0.0.0 from also listening on IPv6, as the network "tcp" would.
+// networkOf returns the network name for net.ListenTCP. It is "tcp4" for an IPv4 address, because with "tcp" a listener on 0.0.0.0 would
+// also accept IPv6 connections.
 func networkOf(address *net.TCPAddr) string {
 	if address.IP.To4() != nil {
 		return "tcp4"

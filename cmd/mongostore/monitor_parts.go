@@ -33,13 +33,13 @@ type databaseMonitor struct {
 	stores       map[string]*mongostore.Store // keyed by their settings; see openStore
 }
 
-// monitoredParts is the result of one discovery.
+// monitoredParts holds the stores and queues that one search has found, and the handler that serves them.
 type monitoredParts struct {
 	store      *mongostore.Store // nil if the execution store is not shown
 	hasOutbox  bool
 	queues     []monitoredQueue
 	unreadable []string // the main collections of stores that the user may not read, and that may not exist
-	unlisted   string   // why queues may be incomplete; empty if the list is complete
+	unlisted   string   // why the list of queues may be incomplete; empty if it is complete
 	pages      http.Handler
 }
 
@@ -136,9 +136,9 @@ func (m *databaseMonitor) discover(ctx context.Context) (*monitoredParts, error)
 	return p, nil
 }
 
-// openStore returns a Store with the settings that the application has recorded for the store or queue that a selects. It returns the same
-// Store for equal settings. The pages link a run to a parent or child in another queue only if the engines of both queues have the same
-// Store.
+// openStore returns a Store with the application's recorded settings for the store or queue that is selected in the given app. It reuses
+// one Store for equal settings, because the monitor links a run to a parent or child in another queue only if the engines of both queues
+// share a Store.
 func (m *databaseMonitor) openStore(ctx context.Context, a *app) (*mongostore.Store, error) {
 	cfg, err := a.readConfig(ctx)
 	if err != nil {

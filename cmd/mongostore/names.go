@@ -33,8 +33,8 @@ func (a *app) checkNewSignalKey(key string) error {
 	return a.checkNewName("-key", key)
 }
 
-// checkNewLabels returns a usage error if a label looks like a mistake, unless the run already has it in stored. Keys are checked like
-// names. Values are checked only for hidden characters, because "true" and "-" are ordinary values.
+// checkNewLabels returns a usage error if a label looks like a mistake. The map stored has the run's existing labels, which are accepted.
+// Keys are checked like names. Values are checked only for hidden characters, because "true" and "-" are ordinary values.
 func (a *app) checkNewLabels(labels, stored map[string]string) (err error) {
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if _, isStored := stored[key]; !isStored {
@@ -61,8 +61,8 @@ func (a *app) rejectMistake(argument, mistake string) error {
 	return usageErrorf("%s %s; %s", argument, mistake, advice)
 }
 
-// describeNameMistake returns why name looks like a mistake, or "" if it does not. The text completes a sentence that begins with the
-// argument, such as "ID".
+// describeNameMistake returns why name looks like a mistake, or "" if it does not. The result has no subject: the caller adds the name of
+// the argument, as in "ID looks like JSON".
 func describeNameMistake(name string) string {
 	const quotes = `"'` + admin.TypographicQuotes
 	runes := []rune(name)
@@ -80,8 +80,8 @@ func describeNameMistake(name string) string {
 	return ""
 }
 
-// looksLikeJSON reports whether name is probably a JSON argument in the wrong position. That includes malformed JSON that has its
-// quotes, and {a:1}, from which a shell has removed the quotes. It excludes common IDs: numbers, GUIDs in braces, and {user1}:cart.
+// looksLikeJSON reports whether name is probably a JSON argument in the wrong position. It also recognizes malformed JSON, such as {"a":1
+// or {a:1}, from which a shell has removed the quotes. It is false for common IDs: numbers, GUIDs in braces, and {user1}:cart.
 func looksLikeJSON(name string) bool {
 	if strings.HasPrefix(name, "{") || strings.HasPrefix(name, "[") {
 		return json.Valid([]byte(name)) || strings.Contains(name, ":") && (strings.Contains(name, `"`) || !continuesAfterBrackets(name))

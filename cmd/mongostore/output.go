@@ -155,8 +155,7 @@ func (t *tableWriter) addRow(cells []string) {
 	}
 }
 
-// showProgress displays the value of done on stderr until the returned function is called. It displays
-// nothing if stderr is not a terminal.
+// showProgress displays a counter on stderr until the returned function is called. It displays nothing if stderr is not a terminal.
 func (a *app) showProgress(label string, done *atomic.Int64) (end func()) {
 	if !a.stderrIsTerminal {
 		return func() {}

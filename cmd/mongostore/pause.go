@@ -130,8 +130,8 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	return nil, needsNoChange(name+" is neither paused nor failing", x.explainWait(in))
 }
 
-// planVerdict returns the change that retries, requeues or reopens a run, as verdict says. If the run finishes before the change, that is a
-// failure of the command, unless the change would only have ended a backoff.
+// planVerdict returns the change that retries, requeues or reopens a run, as verdict says. The command fails if the run finishes before the
+// change is applied, unless the change would only have ended a backoff.
 func (x *executionBackend) planVerdict(verdict runquery.Verdict, id string) itemChange {
 	ifFinished := cannotChange
 	if verdict == runquery.EndBackoff {

@@ -104,8 +104,9 @@ func (a *app) discoverQueues(ctx context.Context, collections []string, isPartia
 	return queues, nil
 }
 
-// holdsRuns reads one document of a collection, to tell a queue from a plain store whose prefix looks like a queue's. It returns ifEmpty if
-// there is no document. A collection that the user may not read counts as a queue, so that the missing privilege is reported.
+// holdsRuns reports whether a collection holds workflow runs, judging by one document. The name is not enough, because an execution store
+// may have a prefix that looks like a queue's. It returns ifEmpty if there is no document. A collection that the user may not read counts
+// as a queue, so that the missing privilege is reported.
 func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (bool, error) {
 	opts := options.FindOne().SetHint(document.OnlyID).SetProjection(bson.M{"run.kind": 1, "data": 1})
 	doc, err := a.collection(collection).FindOne(ctx, bson.D{}, opts).Raw()
@@ -131,7 +132,7 @@ func (a *app) probeQueues(ctx context.Context) []string {
 	return queues
 }
 
-// forQueue returns an app that selects a queue, as -queue does. It shares the connection of a.
+// forQueue returns a new app that selects a queue, as -queue does. Both apps share one connection.
 func (a *app) forQueue(name string) *app {
 	q := &app{
 		processEnvironment: a.processEnvironment, client: a.client, dbName: a.dbName, usesDefaultDB: a.usesDefaultDB,
@@ -141,7 +142,7 @@ func (a *app) forQueue(name string) *app {
 	return q
 }
 
-// suggestForQueues returns a command with the current arguments for each queue, for use in a sentence.
+// suggestForQueues returns one suggested command for each queue, joined with "and". Each repeats the current positional arguments.
 func (a *app) suggestForQueues(subcommand string, queues []string) string {
 	var commands []string
 	for _, queue := range queues {
@@ -150,8 +151,8 @@ func (a *app) suggestForQueues(subcommand string, queues []string) string {
 	return strings.Join(commands, " and ")
 }
 
-// noteOmittedQueues prints the command for each queue after a report on the execution store. Otherwise "nothing is stuck" could be taken to
-// cover the workflow runs too.
+// noteOmittedQueues follows a report on the execution store, and suggests the same command for each queue. Otherwise "nothing is stuck"
+// could be taken to cover the workflow runs too.
 func (a *app) noteOmittedQueues(ctx context.Context) {
 	a.noteQueuesExcept(ctx, func(string) bool { return false })
 }

@@ -46,9 +46,9 @@ func repairCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// checkSettingsAreKnown fails if the user may not read the application's recorded settings. A repair derives from them when an execution is
-// due, and whether it has finished. With the defaults instead, it could schedule a timer for a relay although the application delivers
-// timers itself. If no settings are recorded, it only prints a warning.
+// checkSettingsAreKnown fails if the user may not read the application's recorded settings. A repair needs them to compute when an
+// execution is due, and whether it has finished. With the default settings, a repair could schedule a timer for a relay although the
+// application delivers timers itself. If no settings are recorded, checkSettingsAreKnown only prints a warning.
 func (a *app) checkSettingsAreKnown(ctx context.Context) error {
 	stored, err := readSettings(ctx, a.collection(a.names.counters))
 	if err == nil && stored == nil && !a.useFlow {
@@ -112,8 +112,8 @@ func (x *executionBackend) findUnrepairableDamage(ctx context.Context, id string
 	return nil
 }
 
-// repairAll calls Store.Adopt, which recomputes the derived fields of all executions. Only a scan could tell how many need that, so the
-// preview counts all executions.
+// repairAll calls Store.Adopt, which recomputes the derived fields of all executions, such as due_at. The preview counts all executions,
+// because only a full scan could find those whose fields are wrong.
 //
 // If the application has not recorded its FinishedStatuses, the command does not know which executions have finished. It then keeps the
 // stored finish times, because the default statuses could clear the finish time of an execution with a custom status.

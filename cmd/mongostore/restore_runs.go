@@ -31,7 +31,7 @@ type restoredRun struct {
 	backend *executionBackend
 }
 
-// readRestoredRuns returns the runs of all queues that match opts and isWanted.
+// readRestoredRuns returns the runs, in all queues among stores, that match opts and for which isWanted returns true.
 func (a *app) readRestoredRuns(
 	ctx context.Context, stores []restoredStore, opts mongostore.ListOptions, isWanted func(mongostore.Summary) bool,
 ) (runs []*restoredRun, _ error) {
@@ -59,7 +59,8 @@ func (a *app) readRestoredRuns(
 	return runs, nil
 }
 
-// pauseRestoredRuns pauses all unfinished runs, and then lists those that need a check. A schedule is such a run too.
+// pauseRestoredRuns pauses all unfinished runs, and then lists those that the operator must check. That also pauses the schedules, because
+// each is stored as a run.
 func (a *app) pauseRestoredRuns(ctx context.Context, stores []restoredStore) error {
 	unfinished := mongostore.ListOptions{Statuses: []string{runformat.Running, runformat.Waiting, runformat.Retrying}}
 	runs, err := a.readRestoredRuns(ctx, stores, unfinished, func(mongostore.Summary) bool { return true })
@@ -111,7 +112,8 @@ func (a *app) resumeRestoredRuns(ctx context.Context, stores []restoredStore) er
 	})
 }
 
-// forEachRestoredRun calls do concurrently until a call fails. It skips deleted runs.
+// forEachRestoredRun calls a function for each run, concurrently, and begins no more calls after one has failed. It ignores ErrNotFound,
+// which means that the run has been deleted.
 func forEachRestoredRun(runs []*restoredRun, do func(*restoredRun) error) error {
 	var failure atomic.Pointer[error]
 	wait.RunConcurrently(len(runs), func(i int) {

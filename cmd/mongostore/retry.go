@@ -39,7 +39,7 @@ func retryCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// retryByCause retries the stuck entries that match cause, or all if it is empty.
+// retryByCause retries the stuck entries and runs whose error matches cause. An empty cause matches all of them.
 func (a *app) retryByCause(ctx context.Context, cause string) error {
 	store, err := a.openBackend(ctx)
 	if err != nil {
@@ -70,7 +70,7 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 		}
 	}
 	for _, run := range runs {
-		if !seen[run.ID] { // a run that also has a stuck entry was handled above, because that entry blocks it
+		if !seen[run.ID] { // if the run also has a stuck entry, that entry blocks it, and the loop above has handled the entry
 			set.changes = append(set.changes, store.retryNow(run))
 		}
 	}

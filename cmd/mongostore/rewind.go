@@ -91,7 +91,7 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 				effect = "need no change"
 				ifRepeat = needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
 			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()):
-				// Suggest a pause, except for a finished child, which cannot be repaired even if it is paused.
+				// The run is not paused, so suggest that. A finished child is excluded, because it cannot be repaired even if it is paused.
 				return skipIfRefused(err, "use "+a.suggest("pause", s.ID))
 			case len(preview.Sections) > 0:
 				return skipIfRefused(err, "to keep a checkpoint, add -except NAME")
@@ -108,8 +108,8 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 	})
 }
 
-// skipIfRefused turns an error with which package flow refuses to change a run into a skipError. It keeps the error's text, which says what
-// to do instead. It returns other errors unchanged.
+// skipIfRefused returns a skipError if err means that package flow has rejected a change to a run. It keeps the error's text, which says
+// what to do instead. It returns other errors unchanged.
 func skipIfRefused(err error, hint string) error {
 	if errors.Is(err, mongostore.ErrConflict) || errors.Is(err, flow.ErrTooManySignals) || errors.Is(err, mongostore.ErrTooLarge) {
 		return cannotChange(strings.TrimPrefix(err.Error(), "flow: "), hint)

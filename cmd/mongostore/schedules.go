@@ -62,8 +62,8 @@ func toScheduleRows(all []runquery.CheckedSchedule) (rows []scheduleRow) {
 	return rows
 }
 
-// listSchedules yields the schedules in fixed, which come from readSchedules. It then yields the editable schedules of cron.Register, which
-// it reads in pages. It adds the last run of each schedule.
+// listSchedules first yields the rows of the slice fixed, which is the result of readSchedules. It then yields the editable schedules of
+// cron.Register, which it reads in pages. It sets LastRun and LastStatus in each row.
 func (x *executionBackend) listSchedules(ctx context.Context, fixed []scheduleRow) iter.Seq2[scheduleRow, error] {
 	const pageSize = 100
 	return func(yield func(scheduleRow, error) bool) {

@@ -100,9 +100,9 @@ func (a *app) newStoreWithPrefix(ctx context.Context, prefix string, onDamaged f
 	return mongostore.New(a.client, cfg)
 }
 
-// checkFinishedStatuses guards purge when the application's Config.FinishedStatuses are unknown, so that the command assumes the defaults.
-// It fails if an execution that finished before cutoff has another status. Otherwise purge would report success, but silently keep such
-// executions.
+// checkFinishedStatuses guards purge if the application's Config.FinishedStatuses are unknown. The command then assumes the default
+// statuses, DONE, CANCELLED and FAILED. The check fails if an execution that finished before cutoff has any other status, because purge
+// would keep such executions and still report success.
 func (a *app) checkFinishedStatuses(ctx context.Context, cutoff time.Time) error {
 	if !a.guessesStatuses {
 		return nil

@@ -131,7 +131,8 @@ func setupCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// warnIfNoPipelineUpdates repeats the check that Setup only logs.
+// warnIfNoPipelineUpdates warns if the server does not support updates with a pipeline. Setup makes the same check, but only logs the
+// result instead of returning it.
 func (a *app) warnIfNoPipelineUpdates(ctx context.Context, collection string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -221,7 +222,7 @@ func (a *app) checkNamesOfStore(ctx context.Context, c indexedCollection) error 
 	return cmp.Or(a.checkNewName("-db or MONGOSTORE_DB", a.dbName), a.checkNewName(argument, prefix))
 }
 
-// previewSetup logs the missing parts. It fails for the wrong kind of server or a conflicting index, even without -yes.
+// previewSetup logs the missing collections and indexes. It fails for the wrong kind of server or a conflicting index, even without -yes.
 func (a *app) previewSetup(ctx context.Context, plan setupPlan, shard bool) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()

@@ -21,7 +21,8 @@ type periodRow struct {
 	Status    string    `json:"status,omitempty"`
 }
 
-// showPeriod prints one period of a run, by default the current one. If call is not empty, it prints only the key of that call.
+// showPeriod prints the run's flow.Period with this number, or the current period if number is 0. If call is not empty, it prints only the
+// idempotency key of that call.
 func (x *executionBackend) showPeriod(ctx context.Context, id string, number int, call string) (err error) {
 	a := x.app
 	var run *flow.Description
@@ -48,8 +49,8 @@ func (x *executionBackend) showPeriod(ctx context.Context, id string, number int
 	return nil
 }
 
-// printKeyOf prints the idempotency key of a call. A step that was resumed after a failure has one call for each resume, and printKeyOf
-// then uses the latest. Those calls have different keys if the run was rewound between them.
+// printKeyOf prints the idempotency key of a call. Each time that a failed step is resumed, it gets a new call name. Given the plain name
+// of such a step, printKeyOf uses the latest of those calls. Their keys differ if the run was rewound between them.
 func (a *app) printKeyOf(run *flow.Description, call string) error {
 	known := newRunDetails(run).KeysByCall
 	wanted := runformat.ParseCall(call)
@@ -108,7 +109,7 @@ func (p periodRow) summary() string {
 	return escapeLine(text)
 }
 
-// printEndedPeriods says which earlier steps the run has had, and how to see them.
+// printEndedPeriods notes any restarts or rewind, whose earlier steps the output omits, and lists the kept periods that -period can show.
 func (d *runDetails) printEndedPeriods(a *app) {
 	const maxRows = 20
 	if d.Restarts > 0 {

@@ -374,7 +374,7 @@ func (c pendingCall) summary(a *app) string {
 	}
 	if now := a.now(); c.Until.After(now) {
 		words = append(words, next+" in "+formatDuration(c.Until.Sub(now)))
-	} else if !c.Until.IsZero() && next == "deadline" { // backdate needs a time before it
+	} else if !c.Until.IsZero() && next == "deadline" { // print the exact deadline, because backdate needs an earlier time
 		words = append(words, "deadline passed "+a.formatAge(c.Until)+" ago, at "+formatTime(c.Until))
 	} else if !c.Until.IsZero() {
 		words = append(words, next+" due now")

@@ -10,7 +10,7 @@ import (
 
 const maxSignalRows = 20
 
-// readSignalGroups reads the names of a run's unread signals, of which flow.Description has only the number.
+// readSignalGroups reads the names of a run's unread signals, because flow.Description has only their total count.
 func (d *runDetails) readSignalGroups(ctx context.Context, e *flow.Engine, id string) (err error) {
 	if d.UnreadSignals > 0 {
 		d.signalGroups, err = runquery.SignalsOf(e).ReadUnread(ctx, id)

@@ -71,8 +71,8 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 	}
 }
 
-// checkNamesOfStart rejects a workflow name, ID or label that looks like a typing mistake; see checkNewName. old is the existing run with
-// this ID, or zero if there is none. Names that old already has are accepted.
+// checkNamesOfStart rejects a workflow name, ID or label that looks like a typing mistake; see checkNewName. The argument old is the
+// existing run with this ID, or zero if there is none. Names that the existing run already has are accepted.
 func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opts flow.StartOptions) error {
 	switch {
 	case old.ID == "":

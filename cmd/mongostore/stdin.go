@@ -21,8 +21,8 @@ const (
 	maxStdinBytes = 128 << 20
 )
 
-// argsWithStdinIDs returns the subcommand's arguments. If it takes any number of IDs, "-" is replaced by the IDs
-// on standard input. It reads them all first, so that bad input changes nothing.
+// argsWithStdinIDs returns the subcommand's arguments. If the subcommand takes any number of IDs, "-" is replaced by the IDs on standard
+// input. All IDs are read before the subcommand runs, so that a bad line cannot stop it after it has changed some items.
 func (a *app) argsWithStdinIDs(ctx context.Context) ([]string, error) {
 	line := &a.line
 	if line.cmd.maxArgs >= 0 || len(line.stdinIndex) == 0 {
@@ -52,7 +52,7 @@ func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(ids) == 0 { // an empty list would make a subcommand such as requeue act on all that its flags select
+	if len(ids) == 0 { // without IDs, a subcommand such as requeue would act on everything that its flags select
 		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
 	}
 	a.stdinVariants = lineVariants(data)

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// subcommands lists every subcommand, in the order of completion and of each group in the help. The code of a subcommand must use
-// app.commands instead, to avoid an initialization cycle.
+// subcommands lists every subcommand, in the order that shell completion and the help use. The code of a subcommand must read app.commands
+// instead of this variable, to avoid an initialization cycle.
 var subcommands = []subcommand{
 	doctorCmd,
 	statsCmd,

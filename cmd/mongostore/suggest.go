@@ -58,8 +58,8 @@ func (a *app) suggestStoreFlags(ctx context.Context) (flags []string) {
 	return flags
 }
 
-// flagsForCollection returns the flags that select the store whose main collection is name, each after a space.
-// all lists the similar collections of the same database.
+// flagsForCollection returns the flags that select the store with the named main collection, each after a space. The slice all has the
+// collection names that suggestStoreFlags found in the same database. ok is false if the collection should not be suggested.
 func (a *app) flagsForCollection(name string, all []string) (flags string, ok bool) {
 	prefixFlag := func(flag, prefix, defaultPrefix, currentPrefix string) string {
 		if prefix == defaultPrefix && currentPrefix == defaultPrefix {

@@ -32,8 +32,9 @@ func escapeRune(r rune) string {
 	return quoted[1 : len(quoted)-1]
 }
 
-// trimBlank removes white space, byte order marks and zero-width spaces around text that is used without a lookup.
-// Unlike admin.TrimInvisible it keeps other invisible characters, because an ID can end with one, as some emoji do.
+// trimBlank removes white space, byte order marks and zero-width spaces around text. Unlike admin.TrimInvisible, it keeps other invisible
+// characters, because a valid ID can end with one, as some emoji do. It therefore suits text that is used without first checking whether
+// the untrimmed form is stored.
 func trimBlank(text string) string {
 	return strings.TrimFunc(text, func(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' })
 }

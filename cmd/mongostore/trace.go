@@ -54,7 +54,8 @@ func traceCommand(*flag.FlagSet) commandFunc {
 }
 
 // printTrace prints the steps with their commit times, which need a second read. A commit between the two reads may have shifted the steps,
-// so printTrace matches them by content instead of by position. The content is unique, because it includes the step's number.
+// so printTrace pairs each step with its time by the step's content instead of its position. The content is unique, because it includes the
+// step's number.
 func (x *executionBackend) printTrace(ctx context.Context, id string, steps []bson.Raw) error {
 	inspection, err := x.Inspect(ctx, id)
 	if err != nil {

@@ -15,7 +15,7 @@ const (
 	saslPrepProblem = "the password has a character that SCRAM-SHA-256 forbids, such as a control character"
 )
 
-// plainPathPattern matches hosts, followed by a valid database name.
+// plainPathPattern matches the "hosts/database" part of a connection string, if the database name has no slash, period or colon.
 var plainPathPattern = regexp.MustCompile(`^[^/]*/[^/.:]*$`)
 
 // hasSplitPassword reports whether the password in uri seems to contain an unescaped @, followed by / or ?. For the password "p@ss/word",

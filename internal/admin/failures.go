@@ -9,16 +9,15 @@ import (
 
 // Released versions of otelmongostore call OldestFailure and read Failure.Since, so those must stay compatible.
 
-// Failure describes a pending entry or delivery of which an attempt has failed, crashed or been interrupted. The entry still counts as
-// failing during a later attempt or a pause. Otherwise an alarm would clear each time that a retry begins.
+// Failure describes a pending entry or delivery that has had a failed, crashed or interrupted attempt. The entry still counts as failing
+// during a later attempt or a pause. Otherwise an alarm would clear each time that a retry begins.
 type Failure struct {
 	ID    string
 	Since time.Time // when the first attempt failed
 	Error string    // the last error of the handler; empty if there were only crashes
 }
 
-// older returns whichever of f and other began first. It ignores a Failure with a zero Since, which is an entry whose first attempt is
-// merely slow.
+// older returns the Failure that began first. It ignores a Failure with a zero Since, which is an entry whose first attempt is merely slow.
 func (f Failure) older(other Failure) Failure {
 	if other.Since.IsZero() || !f.Since.IsZero() && !other.Since.Before(f.Since) {
 		return f

@@ -89,7 +89,7 @@ func Unquote(s string) string {
 // TypographicQuotes are the quotes that a word processor puts in the place of ' and ".
 const TypographicQuotes = "‘’‚“”„«»"
 
-// StripPasted removes all invisible characters and quotes around text, even quotes that do not form a pair.
+// StripPasted removes the white space, invisible characters and quotes around text, even quotes that do not form a pair.
 func StripPasted(text string) string {
 	return TrimInvisible(strings.Trim(Unquote(TrimInvisible(text)), TypographicQuotes+`'"`))
 }

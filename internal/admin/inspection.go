@@ -80,8 +80,8 @@ func ParseStepTime(field bson.RawElement) time.Time {
 	}
 	n, _ := field.Value().AsFloat64OK()
 	for _, perSecond := range []float64{1, 1e3, 1e6, 1e9} {
-		// The unit is unknown, so accept the one that gives a time from the year 2001 to 2286. At most one unit can do so. A number of seconds is
-		// accepted up to the year 5138, because no other unit gives a time in that range for such a number.
+		// The unit is unknown, so accept the one that gives a time from the year 2001 to 2286. At most one unit can do so. A number up to 1e11 is
+		// too small for any unit but seconds, so seconds are accepted up to that value, which is in the year 5138.
 		if s := n / perSecond; s >= 1e9 && (s < 1e10 || n <= 1e11) {
 			return time.UnixMicro(int64(math.Round(s * 1e6)))
 		}

@@ -37,7 +37,7 @@ type executionQueries interface {
 	CountActive(ctx context.Context) (leased, paused int, err error)
 	CountPurgeable(ctx context.Context, opts mongostore.PurgeOptions) (int64, error)
 
-	// What is happening now.
+	// Lists of executions by their current state.
 	InProgress(ctx context.Context, limit int) (leased []Leased, complete bool, err error)
 	Paused(ctx context.Context, limit int) ([]mongostore.Summary, error)
 	RecentlyFinished(ctx context.Context, cursor string, limit int) (*mongostore.Page, error)

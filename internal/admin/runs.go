@@ -23,18 +23,17 @@ func retriedCall(run *mongostore.Inspection) runformat.CallState {
 	return s.RetriedCall(s.Failing.Call)
 }
 
-// EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can
-// retry. Resume also checks the run's relatives.
+// EndedWithFailedCall reports whether a run is FAILED with the error of a step or child that flow.Engine.Resume can retry. Resume may still
+// reject the run, because it also checks related runs, such as the parent.
 func EndedWithFailedCall(snapshot []byte) bool {
 	s := runformat.Parse(snapshot)
 	// Check FailedSteps separately, because FailedCalls depends on the status, which may be damaged.
 	return len(s.FailedSteps) > 0 || len(runformat.FailedCalls(s.Status, s.Outcome, s.FailedSteps, s.Failure)) > 0
 }
 
-// RunThatNeedsEntriesOf returns the ID of the run that would wait forever if an operator discarded the pending entries of run, or "" if
-// there is none. If run is unfinished, the result is run itself, because only its own entry can wake it. If run is a finished child of an
-// unfinished parent, the result is that parent and isParent is true, because the child's entry carries its result. e must be the store of a
-// queue.
+// RunThatNeedsEntriesOf returns the ID of the run that would wait forever if an operator discarded the given run's entries, or "" if there
+// is none. An unfinished run needs its own entries, because only they can wake it. A finished child's entry carries its result, so an
+// unfinished parent needs it; isParent is then true. e must be the store of a queue.
 func (e *Executions) RunThatNeedsEntriesOf(ctx context.Context, run *mongostore.Inspection) (id string, isParent bool, err error) {
 	switch {
 	case run.Summary.FinishedAt.IsZero():
@@ -75,7 +74,7 @@ type Blockage struct {
 	RetryError           string // set if IsRetrying
 }
 
-// BlockageOf explains a result of BlockedDescendants.
+// BlockageOf returns the conditions that block an execution, such as one that BlockedDescendants has returned.
 func BlockageOf(in *mongostore.Inspection) Blockage {
 	b := Blockage{Stuck: in.Stuck, IsPaused: !in.Summary.PausedAt.IsZero(), IsRetrying: IsRetrying(in)}
 	if b.IsRetrying {
@@ -88,7 +87,7 @@ func BlockageOf(in *mongostore.Inspection) Blockage {
 }
 
 // HasCustomCodec reports whether the application encodes the values in a queue's runs with a codec of its own. e must be the store of a
-// queue. That store always has the default codec, so HasCustomCodec compares it with the codec of the application's store.
+// queue. A queue's store always has the default codec, so the application's codec is custom if it differs from that one.
 func (e *Executions) HasCustomCodec() bool {
 	origin, _ := e.Origin()
 	return FlowSupportOf(origin).Config().Codec != FlowSupportOf(e.Store).Config().Codec
