@@ -123,7 +123,8 @@ func (u *limitUsage) keysWithoutFreeSlots() (keys []string) {
 	return slices.Compact(keys)
 }
 
-// nextRateRefillTime returns when the next start expires among the quotas whose Rate is used up, or zero if there is no such start.
+// nextRateRefillTime returns the earliest time at which a past start stops counting against a quota whose Rate is used up. It returns
+// the zero time if no such quota has a recorded start.
 func (u *limitUsage) nextRateRefillTime() (at time.Time) {
 	consider := func(s startCountsByTime, q Quota, isUsedUp bool) {
 		if isUsedUp && len(s) > 0 {

@@ -62,7 +62,8 @@ type pollRequest struct {
 }
 
 // subscriber notifies a reader when this engine writes a chunk of the reader's run or finishes that run, so that the reader need not wait
-// for a poll. If the channel written is full, the chunk is not sent, and the reader gets it from the database.
+// for a poll. Chunks are sent on the channel in the field named written. If that channel is full, the chunk is not sent, and the reader
+// gets it from the database.
 type subscriber struct {
 	written  chan *chunk
 	finished chan struct{}

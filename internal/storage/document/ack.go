@@ -27,8 +27,8 @@ func isAckedTimer(doc bson.Raw, name string) bool {
 }
 
 // anyTimerExpr returns an expression that tests whether all conditions hold for any timer that s lists for the current document.
-// The conditions can read the timer's fire time as $$timer.at, and the result of name as $$timer.name. The function name selects
-// which form of the timer's name is sent, its path or its stored keys, because names can be too long to send both.
+// The conditions can read the timer's fire time as $$timer.at, and its name as $$timer.name. The callback passed as name selects which
+// form of the name is sent: the timer's path or its stored keys. Names can be too long to send both.
 //
 // A timer that has been acked under the current lease is left out. Otherwise a repeated ack could delete a new timer
 // that was set under the same name.

@@ -24,8 +24,8 @@ func ActivityQueries(now float64, limit int) (due, next, paused Query) {
 	return query(e("$lte", now)), query(e("$gt", now), e("$lt", PausedDueAt)), query(e("$gte", PausedDueAt))
 }
 
-// RecentlyFinishedQuery returns a query for executions in descending order of finished_at and ID. For the next
-// page, set at to the last result's finished_at and before to its ID. For the first page, leave before empty.
+// RecentlyFinishedQuery returns a query for executions in descending order of finished_at and ID. For the next page, pass the last
+// result's finished_at and ID as the first two arguments. For the first page, pass an empty ID.
 func RecentlyFinishedQuery(at float64, before string, limit int) Query {
 	earlier := func(than float64) bson.D {
 		return bson.D{e("finished_at", bson.D{e("$gt", float64(minUnixSeconds)), e("$lt", than)}), e("_id", bson.D{stringTypeCondition})}

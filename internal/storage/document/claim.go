@@ -5,9 +5,9 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 // longLeaseThresholdSeconds is the duration above which a lease or backoff counts as long; see IsLongLease.
 const longLeaseThresholdSeconds = 60
 
-// IsLongLease reports whether a lease from now to until is so long that the claim must also postpone due_at to until. Otherwise
-// every claim query would have to scan past the document for the whole lease. For a shorter lease, a claim normally leaves due_at
-// unchanged, because updating the index would double the claim's cost.
+// IsLongLease reports whether a lease with the given start and end is so long that the claim must also postpone due_at to that end.
+// Otherwise every claim query would have to scan past the document for the whole lease. For a shorter lease, a claim normally leaves
+// due_at unchanged, because updating the index would double the claim's cost.
 func IsLongLease(now, until float64) bool { return until > now+longLeaseThresholdSeconds }
 
 // excludeLeasesEndingBetween returns a condition that excludes documents whose lease or backoff ends strictly
@@ -119,22 +119,22 @@ func (t TiedQueries) IDs(limit int) Query {
 	return DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt)).WithFields(OnlyID)
 }
 
-// ByID returns the query for the executions in ids that still match the query from IDs. Its results are unordered. It hints the _id
-// index, because the planner might otherwise scan every due execution.
+// ByID returns the query for the executions in ids that still match the query of TiedQueries.IDs. Its results are unordered. It hints
+// the _id index, because the planner might otherwise scan every due execution.
 func (t TiedQueries) ByID(ids []bson.RawValue) Query {
 	t.Page.IDs = IDRange{} // the IDs are already in the range
 	q := DueQuery(t.Now, t.Definitions, t.Page, e("$eq", t.DueAt))
 	return Query{Filter: append(AnyRawID(ids), q.Filter...), Fields: q.Fields, Hint: ascendingSort("_id")}
 }
 
-// FastClaim returns the filter and update that lease the executions in read. The update changes no indexed field, so it costs half
-// as much as ClaimUpdate. read must hold all pending entries of those executions, and the filter matches only if the entries are
-// unchanged. Either every execution in read must have a due timer, or none.
+// FastClaim returns the filter and update that lease the executions in the given set. The update changes no indexed field, so it costs
+// half as much as ClaimUpdate. The set must hold all pending entries of those executions, as the caller has read them, and the filter
+// matches only if the entries are unchanged. Either every execution in the set must have a due timer, or none.
 func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token string) (filter bson.D, update any) {
 	filter = append(AnyID(read.IDs()), filterByDefinitionIDs(claim.Definitions, e("lease", nil), e("due_at", op("$lte", now)), notPausedFilter)...)
 	filter = append(filter, r.unchangedFilter(read)...)
 	// Since the caller read the event, another relay may have attempted it, and the event may have been dead-lettered and requeued.
-	// The caller's copy would lack the mark that WasBuried reads, and would be delivered as if no handler had ever begun it.
+	// The caller's copy would lack the field "buried" (see WasBuried), and would be delivered as if no handler had ever begun it.
 	if r.CountsEveryAttempt {
 		filter = append(filter, e("outbox.buried", op("$exists", false)))
 	}
@@ -196,8 +196,7 @@ func (r *Rules) newLeaseExpr(now float64, claim ClaimParams, token string) bson.
 	)
 }
 
-// grantLeaseStages returns the stages that store lease if the document is due. An earlier stage must have
-// recomputed due_at.
+// grantLeaseStages returns the stages that store the given lease if the document is due. An earlier stage must have recomputed due_at.
 func (r *Rules) grantLeaseStages(now float64, claim ClaimParams, lease bson.D, size LeaseSize) bson.A {
 	tried := and(attemptsBelongToEntryExpr("$$head"), isValidCountExpr("$lease.attempts"))
 	pending := compare(ifNull("$due_at", nil), "$ne", nil)

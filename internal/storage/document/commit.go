@@ -64,7 +64,7 @@ type Acks struct {
 	Ambiguous        bool   // a timer is acked twice with different fire times; only reading the document shows which ack applies
 	Token            string // lease token that must still be stored; empty if no lease is required
 	CoversAllPending bool   // the commit acks every entry that was pending when the lease was taken, and all of them are events
-	MayEndLease      bool   // CoversAllPending is true, the commit adds no entry, and it is the last act of the lease's holder
+	MayEndLease      bool   // CoversAllPending is true, the commit adds no entry, and the handler does nothing after it
 
 	Unrecorded bool // remove the entries but do not note the acks in the lease, as that could exceed the 16 MiB document limit
 }
@@ -146,7 +146,7 @@ type Commit struct {
 	rangeHasChanged        bool // FirstSeq may come from a SeqRange that the execution has lost, so the commit needs new numbers
 }
 
-// NewCommit returns the first attempt to write c to a document last seen in state base.
+// NewCommit returns the first attempt to write c to a document. base is the document's last known state.
 func NewCommit(c *Contents, base KnownState) Commit {
 	commit := Commit{Contents: c, CommitID: NewCommitID(c.OldVersion + 1), Base: base, TraceIndex: base.TraceNext, docHasTraceStepCounter: base.TraceNext >= 0}
 	if c.OldVersion == 0 {

@@ -8,8 +8,8 @@ import (
 )
 
 // A commit can also take or remove its execution's lease, which saves a separate journaled write. Both add conditions to the
-// commit's filter, for example that no relay holds the lease. If the filter then matches nothing, only those conditions may have
-// failed, so the caller must resend the commit without the change to the lease.
+// commit's filter, for example that no relay holds the lease. If the filter then matches nothing, the cause may be one of those
+// conditions and not a conflict. So the caller must resend the commit without the change to the lease.
 
 // NewLease is a lease that a commit takes on the events that it emits.
 type NewLease struct {
@@ -34,7 +34,7 @@ func IsBusy(doc bson.Raw, now float64) bool {
 	return isPending && (due <= now || due == PausedDueAt || !rawbson.IsMissing(doc.Lookup("lease")))
 }
 
-// appendNewLease appends the lease that the commit takes, if any. The lease has the flag queued, so that no crash is counted
+// appendNewLease appends the lease that the commit takes, if any. The lease has the flag lease.queued, so that no crash is counted
 // against the event if the process dies before the handler starts.
 func (c *Commit) appendNewLease(dst []byte) []byte {
 	if c.NewLease == nil {

@@ -9,8 +9,8 @@ const minRestoreStep = 1_000_000
 const CountLimit int64 = 1 << 62
 
 // TakeBlockUpdate returns the update that takes a block of numbers from a counter, to be divided into ranges (see SeqRange). It
-// takes maxSize numbers, or fewer if the counter would pass limit, but at least minSize. Afterwards the block is block_above+1 to
-// n. A damaged n is left as it is.
+// takes maxSize numbers, or fewer if the counter would exceed limit, but at least minSize. The counter's value is the stored field n,
+// and the new block runs from block_above+1 to n. A damaged n is left as it is.
 //
 // An execution that was restored from a backup would reuse numbers from its range. So after a restore an operator raises the
 // counter, which the update detects because n is at least minRestoreStep above block_last. The update then moves n to at least

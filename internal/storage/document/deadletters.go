@@ -187,9 +187,9 @@ func (r *Rules) fieldsToRequeueDeadLetter(k Key, letters bson.D) bson.D {
 	return op(k.Kind.Field(), sortArrayExpr(concatArrays(orEmptyArray("$"+k.Kind.Field()), restored), "seq"))
 }
 
-// markBuriedExpr returns an expression for an event or spawn with the field buried: true, which WasBuried reads. Without
-// CountsEveryAttempt, the entry is unchanged. Both Bury and Requeue set the field, so that the entry has it even if an earlier
-// release, which sets no such field, performs one of the two.
+// markBuriedExpr returns an expression for an event or spawn with the field "buried" set to true, which WasBuried reads. Without
+// CountsEveryAttempt, the entry is unchanged. Both Bury and Requeue set the field, so that the entry has it even if an earlier release,
+// which sets no such field, performs one of the two.
 func (r *Rules) markBuriedExpr(entry string) any {
 	if !r.CountsEveryAttempt {
 		return entry
@@ -198,7 +198,7 @@ func (r *Rules) markBuriedExpr(entry string) any {
 }
 
 // WasBuried reports whether an entry was once a dead letter. If so, its attempt count has restarted, and a handler may have run
-// before attempt 1; see Rules.CountsEveryAttempt. Any value of the field buried counts, even null, to agree with the $exists in
+// before attempt 1; see Rules.CountsEveryAttempt. Any value of the field "buried" counts, even null, to agree with the $exists in
 // FastClaim's filter.
 func WasBuried(entry bson.Raw) bool { return entry.Lookup("buried").Type != 0 }
 

@@ -34,8 +34,8 @@ func SameIncarnation(doc bson.Raw, version int64) bson.E {
 }
 
 // FinishedQuery returns a query for executions that finished before the given time, in the order of the (finished_at, _id) index.
-// after is the last document of the previous page, or nil for the first page. The filter excludes paused executions. Purge never
-// deletes them, so every purge would otherwise fetch them all again.
+// The parameter after is the last document of the previous page, or nil for the first page. The filter excludes paused executions.
+// Purge never deletes them, so every purge would otherwise fetch them all again.
 func (r *Rules) FinishedQuery(before, now float64, after bson.Raw, limit int) Query {
 	isExecution := e("_id", bson.D{stringTypeCondition})
 	filter := bson.D{e("finished_at", op("$lt", before)), isExecution, notPausedFilter}

@@ -53,12 +53,13 @@ type Rules struct {
 	FinalStatuses map[string]bool // statuses that mark an execution as finished
 	ProcessedMax  int             // number of processed event IDs to keep; negative keeps all
 	TraceMax      int             // number of trace steps to keep; negative keeps all
-	// GuessesStatuses is true in a tool such as the command, whose FinalStatuses may differ from the application's. Adopt then leaves
-	// finished_at as the application's commits wrote it, instead of recomputing it from the wrong statuses.
+	// GuessesStatuses is true in a tool such as cmd/mongostore, whose FinalStatuses may differ from the application's. Adopt then
+	// leaves finished_at as the application's commits wrote it, instead of recomputing it from the wrong statuses.
 	GuessesStatuses bool
-	// CountsEveryAttempt guarantees that an entry in its attempt 1 has never reached a handler, unless WasBuried is true for the
-	// entry. Package flow needs this, because a cancellation may skip a step only if no engine has begun it. A lease holder can go on
-	// to the next entry without a write, so with this setting the commit that acks one entry already counts an attempt of the next.
+	// CountsEveryAttempt guarantees that an entry whose attempt count is 1 has not reached a handler before, unless WasBuried is true
+	// for the entry. Package flow needs this, because a cancellation may skip a step only if no engine has begun it. A lease holder can
+	// go on to the next entry without a write, so with this setting the commit that acks one entry already counts an attempt of the
+	// next.
 	CountsEveryAttempt bool
 
 	timersBackOffApartFromEvents bool // a failed event and a failed timer each have their own retry delay; see lease_split.go

@@ -77,9 +77,8 @@ func (r *Rules) dueAtField(now float64, dueAtExpr bson.D) bson.E {
 
 func timeOrNullExpr(path string) bson.D { return cond(isTimeExpr(path), path, nil) }
 
-// NextDueQuery returns a query for the earliest due_at that is later than after. It ignores earlier values, because a leased
-// execution can keep a due_at in the past although it cannot be claimed. Without a range of IDs, the index alone can answer the
-// query.
+// NextDueQuery returns a query for the earliest due_at that is later than the given time. It ignores earlier values, because a leased
+// execution can keep a due_at in the past although it cannot be claimed. Without a range of IDs, the index alone can answer the query.
 func NextDueQuery(after float64, definitions []string, ids IDRange) Query {
 	return Query{
 		Filter: append(filterByDefinitionIDs(definitions, e("due_at", op("$gt", after))), ids.filter(nil)...),

@@ -86,8 +86,8 @@ func appendNotInCondition(dst []byte, path string, values []bsoncore.Value) []by
 	return rawbson.AppendDocument(dst, path, func(dst []byte) []byte { return bsoncore.BuildArrayElement(dst, "$nin", values...) })
 }
 
-// AppliedFilter returns a filter that confirms that the commit, which a read has already found in the document, was not lost in a
-// later server crash. The filter matches if the commit's ID is still stored, or if so many commits have followed that the ID was
+// AppliedFilter returns a filter for a commit that a read has already found in the document. It confirms that no server crash has
+// undone the commit since. The filter matches if the commit's ID is still stored, or if so many commits have followed that the ID was
 // overwritten.
 func (c *Commit) AppliedFilter() bson.D {
 	return append(ByID(c.ID), mayContainCommitIDFilter(c.OldVersion+1, c.CommitID))

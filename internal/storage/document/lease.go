@@ -80,8 +80,8 @@ func HeldByAny(ids, tokens []string) bson.D {
 // TokenOnly projects only the lease token.
 var TokenOnly = op("lease.token", 1)
 
-// ExtendUpdate returns the update that extends a lease to until. It never shortens a lease. A leased
-// execution is not due, so the update also postpones due_at, in case a commit has set it to an earlier time.
+// ExtendUpdate returns the update that extends a lease to the given time. It never shortens a lease. A leased execution is not due, so
+// the update also postpones due_at, in case a commit has set it to an earlier time.
 func ExtendUpdate(until float64) bson.D {
 	return op("$max", bson.D{e("lease.until", until), e("due_at", until)})
 }

@@ -74,8 +74,8 @@ func (r *Rules) ReleasedLease(now float64) bson.D {
 }
 
 // RetryLease returns an expression for the lease to store after a failed delivery. The lease has no holder, and blocks all claims
-// until the retry time, even if a commit adds work. failed lists the entries whose delivery failed. The attempt counts against the
-// first pending entry if failed includes that entry, or if failed is empty.
+// until the retry time, even if a commit adds work. The last argument lists the entries whose delivery failed. The attempt counts
+// against the first pending entry if that list includes the entry or is empty.
 func (r *Rules) RetryLease(now, until float64, cause string, failed []Key) bson.D {
 	var names bson.A
 	for _, k := range failed {
@@ -116,9 +116,9 @@ func (r *Rules) firstEntryWasAttemptedExpr() bson.D {
 // removes the lease, and empties the event and spawn arrays that relays are configured to deliver. It needs
 // no pipeline, so it costs a quarter as much as FinishLease.
 //
-// So that no undelivered entry is deleted, the filter matches only if entries includes everything in those arrays. entries may also
-// include entries that were already acked. If relays deliver timers, then either entries must include all timers of each execution,
-// or the executions must have no timers.
+// So that no undelivered entry is deleted, the filter matches only if the given set includes everything in those arrays. The set may
+// also include entries that were already acked. If relays deliver timers, then either the set must include all timers of each
+// execution, or the executions must have no timers.
 func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.D) {
 	filter = append(HeldByAny(entries.IDs(), tokens), e("dead.in_flight", op("$nin", tokens)), notPausedFilter)
 	filter = append(filter, r.noOtherEntriesFilter(entries)...)
@@ -149,7 +149,7 @@ func (r *Rules) AckAll(entries *EntrySet, tokens []string) (filter, update bson.
 // PendingFields projects the lease token and the fields that HasAnyPending reads.
 var PendingFields = bson.D{e("lease.token", 1), e("outbox.seq", 1), e("spawns.seq", 1), e("timers", 1)}
 
-// HasAnyPending reports whether any of entries is still pending in doc.
+// HasAnyPending reports whether any of the given entries is still pending in doc.
 func HasAnyPending(doc bson.Raw, entries []Key) bool {
 	for _, k := range entries {
 		if k.isPendingIn(doc) {

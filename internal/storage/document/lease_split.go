@@ -77,7 +77,7 @@ func (r *Rules) claimTimerOrEventUpdate(now float64, claim ClaimParams, token st
 
 // chooseTimerOrEventStage returns a stage that decides whether a claim delivers the due timer or retries the
 // failed event. If both are due, they take turns, so that neither starves. If the timer is chosen, the
-// event's attempt count and backoff are set aside in lease.passed, so that the timer's do not overwrite them.
+// event's attempt count and backoff are set aside in lease.passed, so that the timer's count and backoff do not overwrite them.
 func chooseTimerOrEventStage(now float64) bson.D {
 	due := compare(ifNull(nextTimerDeliveryTimeExpr(now), float64(maxUnixSeconds)), "$lte", now)
 	timerIsNext := and(isTimeExpr(eventRetryAtPath), due, or(compare(eventRetryAtPath, "$gt", now), compare(lastAttemptWasTimerPath, "$ne", true)))

@@ -24,7 +24,7 @@ const nearlyFullDocumentBytes = 16<<20 - 64<<10
 // leaseEntryLimitExpr returns an expression for the maximum number of events and spawns that a relay reads
 // under a new lease. The first rule that applies decides:
 //   - After a crash there is no limit, because any entry may have caused it. The relay acks each entry before
-//     it starts the next, so a repeated crash leaves the culprit first in line.
+//     it starts the next, so a repeated crash leaves the poison message at the head of the queue.
 //   - After a handler error in a nearly full document there is no limit, since only acks shrink the document.
 //   - After any other handler error the limit is one.
 //   - If a timer is due there is no limit, because the timer is delivered only after all events.

@@ -140,8 +140,8 @@ func ChangeFields(version int64) bson.D {
 	return bson.D{e("version", 1), e("commits."+SlotKey(version), 1), e("paused_at", 1), e("lease.token", 1)}
 }
 
-// Describes reports whether doc has had no commit since k was read. It also compares the commit ID, because a deleted
-// and recreated execution can reach the same version.
+// Describes reports whether k is still the state of doc, that is, doc has had no commit since k was read. It compares the commit ID as
+// well as the version, because a deleted and recreated execution can reach the same version.
 func (k KnownState) Describes(doc bson.Raw) bool {
 	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
 	return version == k.Version && SlotOf(doc, version) == k.CommitID

@@ -102,9 +102,9 @@ func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{pausedFilter}, slices.Concat(stages, endBackoffStages(now), r.rescheduleStages(now))
 }
 
-// updateRetryStatesStage returns a stage that merges fields into the lease. A lease can also hold a second attempt count and
-// backoff in the subdocument lease.passed or lease.timer; see lease_split.go. For each of those that exists, the stage calls
-// setAside with the subdocument's path, and merges the result into the subdocument.
+// updateRetryStatesStage returns a stage that merges the given fields into the lease. A lease can also hold a second attempt count and
+// backoff in the subdocument lease.passed or lease.timer; see lease_split.go. For each of those that exists, the stage calls setAside
+// with the subdocument's path, and merges the result into the subdocument.
 func updateRetryStatesStage(fields bson.D, setAside func(path string) bson.D) bson.D {
 	nested := func(field, path string) bson.D {
 		return cond(isSubdocumentExpr(path), op(field, mergeObjects(path, setAside(path))), nil)

@@ -96,7 +96,8 @@ func (r *Rules) pipelineSetFields(c *Commit) bson.D {
 }
 
 // removeAckedAndAppendItems returns a $set field that rewrites the named array. It removes the elements whose
-// sequence number is in acked, and appends items. If keep is positive, only the last keep elements remain.
+// sequence number is in acked, and appends items. A positive value of keep limits the array to that many elements, counted from the
+// end.
 func removeAckedAndAppendItems(field string, acked []int64, items any, keep int) bson.E {
 	kept := any(orEmptyArray("$" + field))
 	if len(acked) > 0 {
@@ -105,7 +106,7 @@ func removeAckedAndAppendItems(field string, acked []int64, items any, keep int)
 	return e(field, lastElementsExpr(concatArrays(kept, items), keep))
 }
 
-// lastElementsExpr returns an expression for the last keep elements of array, or all of them if keep <= 0.
+// lastElementsExpr returns an expression for the last elements of array. The parameter keep is their number; keep <= 0 means all.
 func lastElementsExpr(array any, keep int) any {
 	if keep <= 0 {
 		return array

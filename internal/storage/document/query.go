@@ -18,7 +18,7 @@ type Query struct {
 	Skip   int
 	Limit  int // 0 means no limit
 
-	IsLocal bool // use the read concern local, with which a new primary cannot miss an acknowledged write
+	IsLocal bool // use the read concern "local", with which a new primary cannot miss an acknowledged write
 }
 
 // WithFields returns q with another projection, or unchanged if fields is nil.
@@ -75,9 +75,9 @@ func (r IDRange) filter(except []string) bson.D {
 	return op("_id", conditions)
 }
 
-// justBelow converts the exclusive upper bound text to an inclusive one: the result is less than text, and at least as
-// great as every valid UTF-8 string below text. A router treats an exclusive bound as inclusive, so it would also query
-// the shard whose chunk starts at text.
+// justBelow converts an exclusive upper bound to an inclusive one. The result is less than text, and at least as great as every valid
+// UTF-8 string below text. A router treats an exclusive bound as inclusive, so it would also query the shard whose chunk starts at
+// text.
 func justBelow(text string) string {
 	last := len(text) - 1
 	return text[:last] + string([]byte{text[last] - 1, 0xff}) // an ID contains neither 0 nor 0xff
@@ -102,8 +102,8 @@ func PendingQuery(kind Kind, depth, limit int) Query {
 	}
 }
 
-// DueTimersQuery returns a query for documents whose timer_at is between from and now, earliest first. It
-// projects at most perDocument due timers of each, which Reader.DueTimers decodes.
+// DueTimersQuery returns a query for documents whose timer_at is in the range [from, now], earliest first. It projects at most
+// perDocument due timers of each, which Reader.DueTimers decodes.
 func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	return Query{
 		Filter: op("timer_at", bson.D{e("$gte", from), e("$lte", now)}),
@@ -112,8 +112,8 @@ func DueTimersQuery(from, now float64, perDocument, limit int) Query {
 	}
 }
 
-// DeadLettersQuery returns a query for documents with dead letters, in ID order. The results start at the ID
-// from, or just after that ID if exclusive is true. A non-empty onlyID limits the query to that execution.
+// DeadLettersQuery returns a query for documents with dead letters, in ID order. The first argument is the ID at which the results
+// start. If exclusive is true, they start just after that ID. A non-empty onlyID limits the query to that execution.
 func DeadLettersQuery(from string, exclusive bool, onlyID string, limit int) Query {
 	where := bson.D{e("$gte", from), stringTypeCondition}
 	if exclusive {

@@ -9,8 +9,7 @@ import (
 )
 
 // DiagnosticFields returns the projection to read after a commit has failed or has an unknown outcome. One
-// read shows whether the commit was applied, whether another writer won, and which fields are stale or
-// damaged.
+// read shows whether the commit was applied, whether another writer committed first, and which fields are stale or damaged.
 func (c *Commit) DiagnosticFields() bson.D {
 	fields := bson.D{
 		e("version", 1), e("data", op("$type", "$data")), e("commits", 1), e("lease.token", 1),
@@ -135,9 +134,9 @@ var arrayAndSubdocumentTypesProjection = func() (types bson.D) {
 }()
 
 // CheckContainers checks the types of the array and subdocument fields in doc, which was read with DiagnosticFields.
-// nulls lists the fields that another writer has set to null; RepairNull can fix them. If a field has any other wrong
-// type, only damage is returned, and it describes the first such field. The exception is trace_at, which is safe to
-// discard: any wrong type of that field is listed in nulls.
+// nulls lists the fields that another writer has set to null; RepairNull can fix them. If a field has any other wrong type, nulls is
+// nil, and the second result describes the first such field. The exception is trace_at, which is safe to discard: any wrong type of
+// that field is listed in nulls.
 func CheckContainers(doc bson.Raw) (nulls []Damage, damage *Damage) {
 	for _, c := range fieldsCommitsModifyInPlace {
 		switch found, _ := rawbson.OptionalString(rawbson.LookupNested(doc, "types", c.name)); found {

@@ -132,7 +132,7 @@ func MalformedEntryFix(doc bson.Raw, entry MalformedEntry, cause string, now flo
 	return Fix{[]string{field}, op("$expr", isStored), BuryMalformed(entry, cause, now)}
 }
 
-// BookkeepingFixes returns the fixes for fields such as trace, labels and lease, which neither hold pending entries nor can be
+// BookkeepingFixes returns the fixes for fields such as "trace", "labels" and "lease", which neither hold pending entries nor can be
 // recomputed from other fields. Each fix keeps the valid parts of its field.
 func (r *Rules) BookkeepingFixes(doc bson.Raw, now float64) (fixes []Fix) {
 	// Replace nulls too. An ordinary commit repairs a null itself, with RepairNull, but a commit in a transaction cannot.

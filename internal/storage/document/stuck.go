@@ -36,8 +36,8 @@ var recomputeStuckAtStage = op("$set", op("stuck_at", cond(op("$isNumber", "$"+h
 var firstEntryStuckSinceExpr = ifNull(failedEventRetryStatePath+".stuck", "$lease.stuck")
 
 // StuckQuery returns a query for executions that may be stuck, ordered by stuck_at and ID. It fetches only
-// the first event and spawn of each. For the next page, set since to the last result's stuck_at and after to
-// its ID. For the first page, leave after empty.
+// the first event and spawn of each. For the next page, pass the last result's stuck_at and ID as the first two arguments. For the
+// first page, pass an empty ID.
 func StuckQuery(since float64, after string, limit int) Query {
 	later := func(than float64) bson.D {
 		return bson.D{e("stuck_at", bson.D{e("$gt", than), e("$lt", float64(maxUnixSeconds))}), e("_id", bson.D{stringTypeCondition})}
@@ -56,7 +56,7 @@ var stuckQueryProjection = rawbson.MustMarshal(bson.D{
 // IsHeld reports whether the lease has a holder and has not expired at now.
 func (l Lease) IsHeld(now float64) bool { return l.Token != "" && l.HasUntil && l.Until > now }
 
-// IsStuckOn reports whether an attempt to deliver first, the first pending entry, has failed or crashed.
+// IsStuckOn reports whether an attempt to deliver the given entry has failed or crashed. Pass the first pending entry.
 func (l Lease) IsStuckOn(first Key, now float64) bool {
 	ended := l.Attempts
 	if l.IsHeld(now) {

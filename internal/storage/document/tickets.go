@@ -11,7 +11,7 @@ type Tickets bson.Raw
 // RunField is the encoded run field of a workflow run, which package runquery builds and queries.
 type RunField bson.Raw
 
-// Run is an execution whose commits also write the fields of a workflow run.
+// Run is implemented by an execution that is a workflow run. Its commits also write the document's "tickets" and "run" fields.
 type Run interface {
 	// TicketsField returns nil to leave the field unchanged.
 	TicketsField() Tickets

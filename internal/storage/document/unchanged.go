@@ -38,7 +38,7 @@ const (
 )
 
 // unchangedFilter returns conditions that match an execution in s if it still has the entries and the definition that were
-// read. The claim may have read those from a commit that a failover has undone since.
+// read. The check covers the definition too, because the claim may have read a commit that a failover has undone since.
 func (r *Rules) unchangedFilter(s *EntrySet) bson.D {
 	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
 		return cheaper

@@ -38,9 +38,9 @@ var (
 
 type keepSettingsKey struct{}
 
-// KeepStoredSettings returns a context for tools such as the command, whose Config may differ from the application's. With this
-// context, Setup and Shard do not store the tool's Config as the shared settings. Adopt also does not use the tool's
-// FinishedStatuses to change the finished_at that the application's commits wrote.
+// KeepStoredSettings returns a context for tools such as cmd/mongostore, whose Config may differ from the application's. With this
+// context, Setup and Shard do not store the tool's Config as the shared settings. Adopt also does not use the tool's FinishedStatuses
+// to change the finished_at that the application's commits wrote.
 func KeepStoredSettings(ctx context.Context) context.Context {
 	return context.WithValue(ctx, keepSettingsKey{}, true)
 }

@@ -24,7 +24,7 @@ var Executions = []Spec{
 	{Name: "spawns_seq_partial", Keys: Ascending("spawns.seq"), PartialField: "spawns.seq", Replaces: "spawns_seq"},
 	{Name: "timer_at_partial", Keys: Ascending("timer_at"), PartialField: "timer_at", Replaces: "timer_at"},
 	// For Claim (and therefore every relay) and Stats. It also finds paused executions.
-	// If no relay runs, an execution that has emitted stays in this index until a claim or Adopt.
+	// If no relay runs, an execution that has emitted an event stays in this index until a claim or Adopt recomputes its due_at.
 	{Name: "due_at_partial", Keys: Ascending("due_at"), PartialField: "due_at", Replaces: "due_at"},
 	// For Purge.
 	{Name: "finished_at_id", Keys: Ascending("finished_at", "_id"), PartialField: "finished_at"},
@@ -73,7 +73,7 @@ func ticketIndex(name, path string) Spec {
 
 // RequiredDeliveries lists the essential indexes of the deliveries collection. All are partial, so the cost
 // of a claim does not grow with the number of deliveries that are finished or queued behind another delivery.
-// Stats also uses the index claim, and List also uses the index waiting.
+// Stats also uses the index named "claim", and List the one named "waiting".
 var RequiredDeliveries = []Spec{
 	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), PartialField: "due_at"},             // due deliveries, for Claim and the bus
 	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},                    // claimable or leased deliveries of a handler and key

@@ -26,13 +26,13 @@ const (
 // sendPacer decides when a Notifier may send. While sendLoop is running, nothing else uses it.
 type sendPacer struct {
 	nextSendAt time.Time
-	pausedFor  time.Duration // sum of the pauses while each send has followed nextSendAt within quietWakeInterval
+	pausedFor  time.Duration // total pause under the current load; reset if a send is over quietWakeInterval after nextSendAt
 	quiet      time.Duration // the period that the latest notification announced, or 0
 }
 
-// beginSend returns the quiet period to announce in the notification that is sent at now, or 0. calls is the number of Notify calls
-// that the notification combines. Under sustained load, the period doubles with each send if mayBackOff returns true. The period
-// returns to 0 once calls become rare, so that a lightly loaded store is notified without delay.
+// beginSend returns the quiet period to announce in the notification that is sent at now, or 0. The parameter calls is the number of
+// Notify calls that the notification combines. Under sustained load, the period doubles with each send if mayBackOff returns true. The
+// period returns to 0 once calls become rare, so that a lightly loaded store is notified without delay.
 func (p *sendPacer) beginSend(now time.Time, calls int, mayBackOff func() bool) time.Duration {
 	if isTrickle := time.Duration(calls)*minQuietPeriod < p.quiet; isTrickle || now.Sub(p.nextSendAt) > quietWakeInterval {
 		p.endBackoff()
@@ -80,7 +80,8 @@ func announcedQuietPeriod(notification bson.Raw) time.Duration {
 	return time.Duration(min(max(ms, 0), maxQuietPeriod.Milliseconds())) * time.Millisecond
 }
 
-// pauseBetweenReads waits after a read of count notifications. In a quiet period it wakes the subscribers.
+// pauseBetweenReads waits after a batch of notifications was read; count is the size of that batch. If the batch announced a quiet
+// period, the wait lasts that long, and wakes the subscribers every quietWakeInterval.
 func (n *Notifier) pauseBetweenReads(ctx context.Context, count int, quiet time.Duration) {
 	pause := idleReadInterval
 	if count > 1 {

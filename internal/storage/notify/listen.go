@@ -29,9 +29,9 @@ const (
 // subscriber wraps the callback of one Listen call, because a func cannot be a map key.
 type subscriber struct{ onNotify func(due float64) }
 
-// Listen calls onNotify with the due time of each notification, until ctx is done or leave is called. It also
-// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed,
-// and repeatedly while a busy sender is quiet. onNotify must not block.
+// Listen calls onNotify with the due time of each notification, until ctx is done or the returned function, leave, is called. It also
+// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed, and repeatedly during a
+// busy sender's quiet period (see backoff.go). onNotify must not block.
 //
 // All listeners share one cursor. The last listener's call to leave waits for that cursor to close, for at
 // most the shorter of grace and maxCursorCloseWait.

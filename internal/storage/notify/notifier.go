@@ -114,8 +114,8 @@ func (n *Notifier) Notify(due float64) {
 // NotifyDuringWrite announces the work of a write that is about to be sent, so that another process can send its claim while
 // the write waits for a majority. The claim waits for a majority too, so it succeeds only if the write has become durable.
 //
-// Call stop when the write has returned. The notification is sent only if the write takes earlyNotificationDelay and the Notifier
-// is then idle. It can overtake the write, so the caller must still call Notify afterwards.
+// Call stop when the write has returned. The notification is sent only if the write takes at least earlyNotificationDelay and the
+// Notifier is then idle. It can overtake the write, so the caller must still call Notify afterwards.
 func (n *Notifier) NotifyDuringWrite(due float64) (stop func()) {
 	fired := make(chan struct{})
 	timer := time.AfterFunc(earlyNotificationDelay, func() {

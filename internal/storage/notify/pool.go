@@ -28,7 +28,7 @@ var listenersByClient = struct {
 // reserveListenerConnection records that a listener occupies one of the client's connections, until release is
 // called. It fails if the client has too many listeners, or would have no connection left for other commands.
 func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
-	// The Pool learns the size of the client's connection pool from a cursor, normally that of a claim. Behind a router (mongos),
+	// mongox.Pool learns the size of the client's connection pool from a cursor, normally that of a claim. Behind a router (mongos),
 	// claims have no cursor, so pass this one.
 	mongox.PoolOf(client).LearnSize(cursor)
 	size, known := mongox.PoolSize(cursor)

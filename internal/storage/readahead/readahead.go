@@ -57,13 +57,13 @@ type ties struct {
 	dueAt          float64
 	firstReadAt    float64         // when the Reader first read one of them, in Unix seconds
 	since          float64         // when the counts began, and ids was read; in Unix seconds
-	count, idBytes int             // the number of these executions read since then, and the size of their IDs
+	count, idBytes int             // how many were read since the counts began, and the size of their IDs
 	ids            []bson.RawValue // the executions to read next, in index order
 }
 
 // Read returns the result of document.DueQuery, except that it may choose differently among executions with equal due times. A page
-// that is not full always comes from DueQuery itself, so it proves that nothing else in the range is due. Read does not read ahead
-// unless page.IsHead is true, which it is not if the claimer skips executions to avoid competing with other claimers.
+// that is not full always comes from DueQuery itself, so it proves that nothing else in the range is due. Read reads ahead only if
+// page.IsHead is true. IsHead is false if the claimer skips executions to avoid competing with other claimers.
 func (r *Reader) Read(ctx context.Context, find Find, now float64, definitions []string, page document.DueRange) ([]bson.Raw, error) {
 	if !page.IsHead() || !r.mu.TryLock() { // a concurrent claim must not wait for this one's queries
 		return find(ctx, document.DueQuery(now, definitions, page))

@@ -33,7 +33,7 @@ type Undoing struct {
 }
 
 // IsUndoing reports whether the run has decided to undo actions. Its workflow function is then never called again. Callers must
-// also check that the run is unfinished, because the Terminate of an earlier release leaves Undoing set.
+// also check that the run is unfinished, because Terminate in an earlier release finishes the run but leaves Undoing set.
 func (s *GenerationState) IsUndoing() bool {
 	return len(s.Undoing.Steps) > 0 && s.Undoing.ValidIn == s.Generation
 }

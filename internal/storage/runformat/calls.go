@@ -36,7 +36,7 @@ const (
 	DeadlineCall = "deadline" // the wait for the end of StartOptions.Timeout
 )
 
-// Call returns the name of a call of this kind. name is the name or run ID that the workflow has passed.
+// Call returns the name of a call of this kind. The argument is the name or run ID that the workflow has passed.
 func (k CallKind) Call(name string) string { return string(k) + " " + name }
 
 // IsValue reports whether a call of this kind only stores a value, without a wait or an effect. A deploy may add such a call anywhere.
@@ -61,7 +61,8 @@ func ChildCall(id string, resumes int) string {
 	return ChildKind.Call(id)
 }
 
-// SignalCall returns the name of a wait for a signal. wait counts the run's waits for that signal from 1.
+// SignalCall returns the name of a wait for a signal. The parameter wait is 1 for the run's first wait for that signal, 2 for the
+// second, and so on.
 func SignalCall(name string, wait int) string { return fmt.Sprintf("signal %s#%d", name, wait) }
 
 // Call is a parsed name. It holds the arguments from which the name was built.
@@ -102,8 +103,8 @@ func SelectSourceCall(selectCall, signal string) string {
 }
 
 // ParseSelectSource reverses SelectSourceCall, and returns empty strings for any other name. Both the Select's name and the
-// signal's name may contain the separator ": signal ". So the function splits name where the first part is in isPending, the set of
-// the run's pending calls.
+// signal's name may contain the separator ": signal ". So the function splits at a separator only if the text before it is in
+// isPending, the set of the run's pending calls.
 func ParseSelectSource(name string, isPending map[string]bool) (selectCall, signal string) {
 	if ParseCall(name).Kind != SelectKind {
 		return "", ""

@@ -17,7 +17,7 @@ type Cancellation struct {
 }
 
 // CurrentCancellation returns the time and reason of the run's cancellation. It returns the zero value if the run is not cancelled.
-// It also does so if an earlier release cancelled or continued the run, because such a release does not record them.
+// The result is also zero if an earlier release cancelled or continued the run, because such a release records no time or reason.
 func (s *State) CurrentCancellation() Cancellation {
 	if !s.Cancel || s.Cancelled.ValidIn != s.Generation {
 		return Cancellation{}

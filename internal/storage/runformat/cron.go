@@ -52,8 +52,9 @@ type CronState struct {
 	Due     time.Time `json:"due,omitzero"`      // this generation starts the run for this time
 	LastRun time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
 
-	// AfterLocal is the reading of the zone's clock up to which the times are handled, written as a time in UTC. It is zero if the
-	// expression matches every hour. An earlier release omits it from the next generation, so it is never stale.
+	// AfterLocal is the local wall-clock time up to which the scheduled times are handled, stored as if it were UTC. It is zero if the
+	// cron expression matches every hour. An earlier release cannot leave a stale value, because it omits the field from the next
+	// generation.
 	AfterLocal time.Time `json:"after_local,omitzero"`
 }
 

@@ -6,13 +6,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// EndedPeriod describes a former generation of a run, whose checkpoints are kept for operators. It must hold no text that a user
-// supplies. Queries take the first "]" as the end of State.EndedPeriods in the snapshot's text, so a bracket in such a text would
-// cut the list short.
+// EndedPeriod describes a former generation of a run, whose checkpoints are kept for operators. "Period" is the public API's word for a
+// generation. An EndedPeriod must hold no text that a user supplies. Queries take the first "]" as the end of State.EndedPeriods in the
+// snapshot's text, so a bracket in such a text would cut the list short.
 type EndedPeriod struct {
 	Number      int           `json:"number"`
 	Generation  bson.ObjectID `json:"gen"`
-	Next        bson.ObjectID `json:"next"` // the generation that followed
+	Next        bson.ObjectID `json:"next"` // the ID of the generation that followed
 	StartedAt   time.Time     `json:"started_at"`
 	EndedAt     time.Time     `json:"ended_at"`
 	EndedBy     string        `json:"ended_by"`
@@ -48,7 +48,8 @@ func (s *State) PeriodNumber() int {
 	return max(number, last.Number+1)
 }
 
-// KeptGenerations returns the generations of the ended periods, and then the current one.
+// KeptGenerations returns the IDs of the generations whose checkpoints the run keeps: those in EndedPeriods, oldest first, and then the
+// current generation.
 func (s *State) KeptGenerations() (kept []bson.ObjectID) {
 	for _, period := range s.EndedPeriods {
 		kept = append(kept, period.Generation)

@@ -24,8 +24,8 @@ func (s *State) OwnTicket() (_ IssuedTicket, ok bool) {
 	return IssuedTicket{}, false
 }
 
-// IsQueued reports whether the run as a whole is waiting for a slot. A waiting ticket is not enough to show that, because an
-// earlier release ignores tickets and may have executed the run meanwhile.
+// IsQueued reports whether the run itself, and not just one of its steps, is waiting for a slot. A waiting ticket is not enough to show
+// that, because an earlier release ignores tickets and may have executed the run meanwhile.
 func (s *State) IsQueued(status, activePath string) bool {
 	own, ok := s.OwnTicket()
 	return ok && own.IsWaiting() && status == Waiting && activePath == own.CallName()

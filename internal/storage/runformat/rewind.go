@@ -36,11 +36,11 @@ func (s *State) CurrentRewind() Rewind {
 }
 
 // Exceptions lists the calls whose checkpoints a rewind has kept on request (Rewind.Except), although they follow the call from
-// which the run repeats. A later rewind may keep those calls again without naming them.
+// which the run repeats. A later rewind may keep those calls even if its own Except does not name them.
 type Exceptions struct {
 	ValidIn   bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	All       []string      `json:"all"`
-	Unreached []string      `json:"unreached,omitempty"` // those that no replay has reached since the latest rewind
+	Unreached []string      `json:"unreached,omitempty"` // the calls in All that no replay has reached since the latest rewind
 }
 
 // CurrentExceptions returns the exceptions of the run's generation. An earlier release records only those of its latest rewind.

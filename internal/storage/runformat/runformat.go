@@ -73,7 +73,8 @@ type State struct {
 	Zone           PlanZone          `json:"zone,omitzero"`           // of a fixed schedule's last and next time
 	Ticket         Ticket            `json:"ticket,omitzero"`         // from StartOptions
 	Tickets        []IssuedTicket    `json:"tickets,omitzero"`        // not nil once the run has had a ticket
-	// Up to the delivery in TicketsRespected, no step has begun while its ticket was waiting; see recordNoWaitingStepBegan.
+	// TicketsRespected is a delivery of the wake event up to which no step has begun while its ticket was waiting for a slot; see
+	// recordNoWaitingStepBegan.
 	TicketsRespected Delivery      `json:"tickets_respected,omitzero"`
 	AncestorLimits   []string      `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
 	Restarts         int64         `json:"restarts,omitempty"`        // counts reruns and ContinueAsNew
@@ -83,7 +84,7 @@ type State struct {
 	TimedOut         bool          `json:"timed_out,omitempty"`       // a deadline has set Cancel
 	HasOldTickets    bool          `json:"has_old_tickets,omitempty"` // Tickets still belongs to the run that Rerun replaced
 	FirstOptions     FirstOptions  `json:"first_options,omitzero"`    // the options with which the run began
-	FirstInput       Payload       `json:"first_input,omitzero"`      // zero until ContinueAsNew; valid only if FirstOptions is
+	FirstInput       Payload       `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
 	CancelReceipt    CancelReceipt `json:"cancel_receipt,omitzero"`
 
 	// UnreachedPayments holds the begun steps with PaymentRole that the workflow function stopped reaching after a deploy. It maps
@@ -95,12 +96,12 @@ type State struct {
 
 	Cancelled      Cancellation `json:"cancelled,omitzero"`        // read it with CurrentCancellation
 	Published      *Payload     `json:"published,omitempty"`       // from SetState
-	PublishedAfter int64        `json:"published_after,omitempty"` // the signal of the last Answer that Published includes
+	PublishedAfter int64        `json:"published_after,omitempty"` // the Signal.Number of the last Answer that Published includes
 	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
 	Rewound        Rewind       `json:"rewound,omitzero"`          // read it with CurrentRewind
 	Exceptions     Exceptions   `json:"exceptions,omitzero"`       // read it with CurrentExceptions
 
-	KeepPeriods  int             `json:"keep_periods,omitempty"`  // of the engine that last executed the run
+	KeepPeriods  int             `json:"keep_periods,omitempty"`  // the Options.KeepPeriods of the engine that last executed the run
 	EndedPeriods []EndedPeriod   `json:"ended_periods,omitempty"` // oldest first
 	Orphans      []bson.ObjectID `json:"orphans,omitempty"`       // dropped generations whose documents may still exist
 }
@@ -147,7 +148,7 @@ type GenerationState struct {
 	ChildWaits     ChildWaits    `json:"child_waits,omitzero"` // read it with CurrentChildWaits
 }
 
-// ChildWaits counts the children for which a strict run has called Child.Wait.
+// ChildWaits counts the children for which the run has called Child.Wait. Only an engine with Options.Strict records the count.
 type ChildWaits struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Count   int           `json:"count"`
@@ -179,9 +180,9 @@ type MapState struct {
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
 //
-// After a deploy, a cancelled run may make a limited number of new calls to reach a stored call again. ReachedAt records the run's
-// number of checkpoints, plus one, when the call was last reached, so that those new calls can be counted. It is set for a step
-// that has MustFinish or Interrupted, and for every call of a run with branches.
+// After a deploy, a cancelled run may make a limited number of new calls to reach a stored call again. To count those new calls,
+// ReachedAt records how many checkpoints the run had when a replay last reached this call, plus one. ReachedAt is set for a step that
+// has MustFinish or Interrupted, and for every call of a run with branches.
 type CallState struct {
 	Since       time.Time `json:"since,omitzero"`
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
@@ -197,8 +198,8 @@ type CallState struct {
 	ReachedAt   int       `json:"reached_at,omitempty"`  // 0 if unset; see markReachedCallsLocked
 	Added       bool      `json:"added,omitempty"`       // the call precedes stored calls, as after a deploy; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
-	// Sources lists the sources with which a strict run's Select began to wait. It is the text of a JSON array, because a slice would
-	// keep CallState from being compared with ==.
+	// Sources lists the sources with which a Select began to wait under Options.Strict. It is the text of a JSON array, because a slice
+	// would keep CallState from being compared with ==.
 	Sources string   `json:"sources,omitempty"`
 	Role    StepRole `json:"role,omitempty"`
 	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
@@ -225,7 +226,7 @@ type ParentLink struct {
 	// The other fields are set only for a child of StartChild.
 	Attached    bool      `json:"attached,omitempty"`
 	Compensates bool      `json:"compensates,omitempty"` // the parent's end cancels the child, but the parent's cancellation does not
-	Deadline    time.Time `json:"deadline,omitzero"`     // the parent's
+	Deadline    time.Time `json:"deadline,omitzero"`     // the parent's deadline
 	Cancelled   bool      `json:"cancelled,omitempty"`   // the parent's cancellation or deadline has reached the child
 }
 
@@ -259,8 +260,8 @@ type Signal struct {
 	// older signals, but the Cancel of an earlier release does not. Without this field, such an older signal would restart a cancelled
 	// run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
-	// Superseded means that the run has read a later signal with this name, so that this one holds no wait after GuardSignals. The checkpoint
-	// of that later signal shows the same, but ContinueAsNew drops it.
+	// Superseded means that the run has read a later signal with this name, so GuardSignals does not hold up a wait because of this
+	// unread one. The checkpoint of the later signal shows the same, but ContinueAsNew drops that checkpoint.
 	Superseded bool `json:"superseded,omitempty"`
 	Backdated  bool `json:"backdated,omitempty"` // an operator has set At
 }
@@ -281,8 +282,8 @@ type Failure struct {
 	Outcome string `json:"outcome"`
 }
 
-// Period is a time during which an engine was running but did not start a schedule's overdue runs. Those runs start later instead
-// of counting as missed.
+// Period is a time during which an engine was running but did not start a schedule's overdue runs. Those runs start later instead of
+// counting as missed. The type is unrelated to EndedPeriod.
 type Period struct {
 	From     time.Time `json:"from"`
 	Until    time.Time `json:"until"`

@@ -15,9 +15,9 @@ type Stream struct {
 	Reruns int64         `json:"reruns,omitempty"` // how often Rerun has kept the log
 	Start  int64         `json:"start,omitempty"`  // the last position before the latest Rerun
 	End    int64         `json:"end,omitempty"`    // the last position that the committing activation knew
-	// Unresolved holds the steps that have written items, up to End, but whose attempt no checkpoint has confirmed yet. It maps each
-	// step to its latest attempt, or to 0 if that attempt's items were discarded. It applies only while Generation is the run's
-	// generation.
+	// Unresolved holds the steps that have written items at positions up to End, in an attempt that no checkpoint has confirmed yet. It
+	// maps each step to its latest attempt, or to 0 if that attempt's items were discarded. It applies only while Generation is the
+	// run's generation.
 	Unresolved map[string]int64 `json:"unresolved,omitempty"`
 	Generation bson.ObjectID    `json:"generation,omitzero"`
 	TrimmedAt  int64            `json:"trimmed_at,omitempty"` // in Unix seconds: when a writer last deleted the expired chunks

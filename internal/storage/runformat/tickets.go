@@ -36,7 +36,7 @@ type IssuedTicket struct {
 	Call string `json:"call,omitempty"` // the checkpoint name of the step; empty for the run's own ticket
 	Ticket
 	State string `json:"state"`
-	// IsRated means that a rate counts the ticket, so the run must record TicketBegun once the work has begun.
+	// IsRated means that the ticket counts against a rate limit, so the run must record TicketBegun once the work has begun.
 	IsRated bool `json:"rated,omitempty"`
 	// MayHaveBegun means that the work may have begun before the ticket was issued, for example in a process that then crashed. A
 	// cancellation must not skip such work, even while the ticket waits, because its effect may already have happened.

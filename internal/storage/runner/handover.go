@@ -7,8 +7,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
-// The write that creates work can also take its lease, which saves a claim. The writer first reserves a worker, so that
-// the lease does not wait in this process while another process is idle.
+// The write that creates work can also take its lease and pass it to the runner, which saves a claim. This is called a handover. The
+// writer first reserves a worker, so that the lease does not wait in this process while another process is idle.
 
 // Reservation keeps a worker free for a lease that a write outside the runner is taking. It is not safe for concurrent use.
 type Reservation[T comparable] struct {
@@ -78,7 +78,7 @@ func (st *activeRunner[T]) setCaughtUp(isCaughtUp bool) {
 // workerReservations counts the idle workers that are promised to leases which are still being written.
 type workerReservations struct {
 	forWrites, forClaim int
-	lastReservedAt      time.Time // for a write
+	lastReservedAt      time.Time // when a write last reserved a worker
 	// isCaughtUp means that no due work is known to wait in the database, so a handover would not overtake older work. It
 	// becomes true when a poll has claimed all due work, and false when the claim loop has to wait for a worker. It is
 	// never true during Drain.

@@ -20,8 +20,9 @@ const minRenewalTimeout = 250 * time.Millisecond
 // electionAllowance is the 12 s that MongoDB's manual allows for an election, and a second to find the new primary.
 const electionAllowance = 13 * time.Second
 
-// cancellationAfter returns when a job is cancelled if the write that was sent at the given time is the last to take or renew
-// its lease. The lease lasts longer, by a quarter of LeaseFor for clock skew and by some time for the handler to return.
+// cancellationAfter returns when to cancel a job unless its lease is renewed again. The argument is the time at which the write that
+// last took or renewed the lease was sent. The lease outlasts the result, by a quarter of LeaseFor for clock skew and by some time for
+// the handler to return.
 //
 // An election can begin just before a renewal, and the job must outlast it. A LeaseFor below the default is too short for that.
 func (st *activeRunner[T]) cancellationAfter(sent time.Time) time.Time {
@@ -33,7 +34,8 @@ func (st *activeRunner[T]) cancellationAfter(sent time.Time) time.Time {
 }
 
 // renewInterval is the age at which a lease is renewed. A renewal conflicts with a transaction that has read the leased
-// document and writes it later. An earlier renewal would therefore fail such a transaction in every attempt of its handler.
+// document and writes it later. With a shorter interval, a handler whose transaction outlasts the interval would therefore fail in
+// every attempt.
 func (st *activeRunner[T]) renewInterval() time.Duration {
 	return max(st.cfg.LeaseFor/4, time.Millisecond)
 }
@@ -96,7 +98,8 @@ func (st *activeRunner[T]) takeLeasesToRenew(now time.Time) (leases []T, timeout
 	return leases, timeout, next
 }
 
-// retryFailedRenewals schedules an early retry for each lease that the renewal started at began has failed to extend.
+// retryFailedRenewals schedules an early retry for each lease that a renewal has failed to extend. The last argument is the time at
+// which that renewal started.
 func (st *activeRunner[T]) retryFailedRenewals(leases []T, began time.Time) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -26,8 +26,8 @@ type splitRenewal[T comparable] struct {
 // duration of a small write.
 //
 // cancelShared cancels the original command for all leases. That command may only be slow and still finish first, so it
-// is cancelled only when half of the leases are renewed and the others make no progress. Behind a router the first
-// condition suffices: groups are not used there, and the commands for single leases need every connection.
+// is cancelled only when half of the leases are renewed and the others make no progress. Behind a router it is cancelled as soon as
+// half are renewed: groups are not used there, and the commands for single leases need every connection.
 func (st *activeRunner[T]) renewSeparately(ctx context.Context, leases []T, latency time.Duration, cancelShared func()) {
 	r := &splitRenewal[T]{extend: st.extendLeases, leases: leases, renewed: map[T]bool{}}
 	cancelSharedIfHalfRenewed := func() {
@@ -111,7 +111,7 @@ func (r *splitRenewal[T]) renewRemainingAlone(ctx context.Context, startWithin t
 	calls.Wait()
 }
 
-// renew reports whether it has renewed a lease.
+// renew extends those of the given leases that are not yet renewed. It returns false if there are none, or if the command fails.
 func (r *splitRenewal[T]) renew(ctx context.Context, leases []T) bool {
 	leases = r.withoutRenewed(leases)
 	if len(leases) == 0 {

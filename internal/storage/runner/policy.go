@@ -33,7 +33,7 @@ const (
 
 	// If retries occupy more than half of the workers, the runner claims only new work for a while.
 	maxTimeToPrioritizeNewWork    = 30 * time.Second // longest time that new work keeps priority after a burst of retries
-	maxBackoffOfNewWorkOnlyClaims = 2 * time.Second  // longest pause of claims for new work only, after one found too little
+	maxBackoffOfNewWorkOnlyClaims = 2 * time.Second  // longest pause of FirstAttempts claims after one found too little
 )
 
 type leaseTask[T any] struct {
@@ -204,8 +204,8 @@ func (p *schedulingPolicy[T]) untrackTask(now time.Time, t *leaseTask[T]) {
 	if t.Retry {
 		p.adjustCountOfLeasesForRetries(now, -1)
 	}
-	// A suspect's last attempt waits for startedLeaseCount to reach zero. Decrement it only now, and not when the handler
-	// returns: until the result is stored, a crash caused by the suspect would count against this task too.
+	// The last attempt of a crash suspect (see Suspects) waits for startedLeaseCount to reach zero. Decrement that count only now, and
+	// not when the handler returns: until the result is stored, a crash caused by the suspect would count against this task too.
 	if !t.startedAt.IsZero() {
 		p.crashSuspects.addStartedLeases(-1)
 	}

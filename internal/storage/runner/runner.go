@@ -36,7 +36,8 @@ type Source[T comparable] interface {
 	// Work delivers the work that the lease covers. It must call job.Done, either before returning or later
 	// from another goroutine. The worker takes its next lease as soon as Work returns.
 	Work(job *Job, lease T)
-	// Release gives up leases that no worker has started. It calls done for each lease, possibly later.
+	// Release gives up leases that no worker has started. It calls the callback done for each lease, possibly after Release has
+	// returned.
 	Release(ctx context.Context, leases []T, done func(T))
 	// Describe returns the scheduling attributes of a lease.
 	Describe(lease T) Item
@@ -58,7 +59,7 @@ type Config struct {
 	// MinClaimInterval is the minimum time between the starts of two claims while any worker is busy. Work that arrives
 	// in that time is claimed together, which saves commands. A backlog is claimed without this delay.
 	MinClaimInterval time.Duration
-	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work, given the default.
+	// IdleDelay, if not nil, chooses how long to sleep after a poll that found no work. It is passed the default delay.
 	IdleDelay func(ctx context.Context, usual time.Duration) time.Duration
 }
 
@@ -160,8 +161,8 @@ type shutdownContexts struct {
 }
 
 // newShutdownContexts returns the contexts for a graceful shutdown, which begins when ctx ends. Handlers then have the
-// given timeout to finish. Call unwatch when the runner has stopped. It leaves the contexts uncancelled, because
-// background writes may still be using them.
+// given timeout to finish. Call unwatch when the runner has stopped. That call leaves the contexts uncancelled, because background
+// writes may still be using them.
 func newShutdownContexts(ctx context.Context, timeout time.Duration) (s *shutdownContexts, unwatch func() bool) {
 	cleaning, endCleaning := context.WithCancelCause(context.WithoutCancel(ctx))
 	resolving, endResolving := context.WithCancelCause(cleaning)

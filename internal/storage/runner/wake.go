@@ -112,9 +112,9 @@ func (r *Runner[T]) drainIDsFromWakeCalls() (ids []string) {
 	return ids
 }
 
-// tryBeginScheduledPoll reports whether it is time to poll the database for due work, because planned or
-// r.nextPollAt has passed. If so, it clears r.nextPollAt. That field keeps the earliest requested poll time,
-// so a past time left there would prevent scheduling the next poll.
+// tryBeginScheduledPoll reports whether it is time to poll the database for due work, because the given time or r.nextPollAt has
+// passed. If so, it clears r.nextPollAt. That field keeps the earliest requested poll time, so a past time left there would prevent
+// scheduling the next poll.
 func (r *Runner[T]) tryBeginScheduledPoll(planned time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -125,7 +125,7 @@ func (r *Runner[T]) tryBeginScheduledPoll(planned time.Time) bool {
 	return due
 }
 
-// schedulePoll sets and returns the time of the next poll: next, or an earlier time requested by WakeAt.
+// schedulePoll sets and returns the time of the next poll: the given time, or an earlier time requested by WakeAt.
 func (r *Runner[T]) schedulePoll(next time.Time) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()

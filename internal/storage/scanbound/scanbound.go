@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// MinLeasesPerMinute is the rate from which scans have a bound. At a lower rate, the deleted keys cost so little that a bound is
-	// not worth the delay that it can cause.
+	// MinLeasesPerMinute is the lowest rate of leases at which scans use a bound. At a lower rate, the deleted keys cost so little that
+	// a bound is not worth the delay that it can cause.
 	MinLeasesPerMinute = 1000
 	// Lifetime is how long scans may omit the start of the index.
 	Lifetime = time.Second
 
-	// A bound lies at least margin in the past. A commit becomes visible a little after the due time that it stores, so scans from a
-	// more recent bound would miss new work.
+	// margin is the minimum distance of a bound from the present. A commit becomes visible a little after the due time that it stores,
+	// so scans from a more recent bound would miss new work.
 	margin = time.Second
 )
 
@@ -67,8 +67,8 @@ func (b *Bound) BeginScan(systemTime, now time.Time) time.Time {
 	return b.from
 }
 
-// Advance records that the current scan has found no work that is due before first, so that the next scan can start there. A scan
-// that has skipped any work above its bound must not call Advance, because later scans would then miss that work until the bound
+// Advance records that the current scan has found no work that is due before the given time, so that the next scan can start there. A
+// scan that has skipped any work above its bound must not call Advance, because later scans would then miss that work until the bound
 // expires.
 func (b *Bound) Advance(first time.Time) {
 	b.mu.Lock()

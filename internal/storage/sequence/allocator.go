@@ -75,7 +75,7 @@ type allocationRequestBatch struct {
 }
 
 // New returns an Allocator that takes numbers from the server in blocks of at least the given size. Later
-// callers get the rest of a block without a round trip. With size 1, nothing is left over for them.
+// callers get the rest of a block without a round trip. With a block size of 1, no numbers are left over.
 func New(source Source, block int) *Allocator {
 	return &Allocator{incrementCounters: newSequenceNumberPrefetcher(source, block).allocate, isOutcomeUnknown: source.IsOutcomeUnknown, blockSize: int64(block)}
 }

@@ -22,8 +22,9 @@ const (
 // Block is a series of consecutive numbers that one write took from a counter. A RangeAllocator divides it into ranges.
 type Block struct {
 	First, Last int64
-	// Floor is the counter's value before its first block, or after an operator last raised it following a restore. A range that ends
-	// at or below Floor is invalid, because a restored execution may already have used its numbers.
+	// Floor is the value that the counter had before its first block. If an operator has raised the counter after a restore, Floor is
+	// the value at which the counter then restarted. A range that ends at or below Floor is invalid, because a restored execution may
+	// already have used its numbers.
 	Floor int64
 }
 
@@ -54,7 +55,7 @@ type RangeAllocator struct {
 
 	mu             sync.Mutex
 	block          Block   // the unused numbers; Last is 0 before the first block
-	granted        float64 // the size of block as a share of the requested size; ranges shrink by the same factor
+	granted        float64 // the block's initial size as a fraction of the requested size; ranges shrink by the same factor
 	halvings       int
 	refillsStarted int
 	blockRefill    int     // the value of refillsStarted when block was requested
@@ -63,8 +64,8 @@ type RangeAllocator struct {
 
 type refill struct {
 	done chan struct{}
-	// err is the write's error. It stays nil if the sender's context ended, so that a waiting caller sends another write instead of
-	// failing because of the sender's cancellation.
+	// err is the write's error. It stays nil if the context of the caller that sent the write has ended. A waiting caller then sends
+	// another write, instead of failing because of another caller's cancellation.
 	err error
 }
 

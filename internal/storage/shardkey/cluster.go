@@ -35,9 +35,9 @@ type Probe struct {
 	Filter bson.D
 }
 
-// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe of the
-// primary shard queries a sharded collection if a simple query of one goes to that shard alone. Otherwise it queries the first
-// unsharded collection in collections.
+// ReadCluster describes the named collections. It reads only the catalog, so it works while shards are down. The probe of the primary
+// shard uses a sharded collection if one has a simple query that goes to that shard alone. Otherwise the probe uses the first of the
+// named collections that is unsharded.
 func ReadCluster(ctx context.Context, db *mongo.Database, collections []string) (*Cluster, error) {
 	shards, err := Shards(ctx, db)
 	if err != nil {

@@ -117,12 +117,12 @@ func (r Request) shardCollection(ctx context.Context) error {
 	return runAdmin(ctx, r.Collection, "shardCollection", bson.D{{Key: "key", Value: bson.D(r.Key)}})
 }
 
-// busyCodes mean that a command met another change of the cluster, or an open transaction: LockTimeout,
-// LockBusy, ConflictingOperationInProgress and StaleConfig.
+// busyCodes mean that a command conflicted with another change to the cluster, or with an open transaction: LockTimeout, LockBusy,
+// ConflictingOperationInProgress and StaleConfig.
 var busyCodes = []int{24, 46, 117, 13388}
 
-// ensure calls change unless isDone reports true, and repeats the call while the cluster is busy. change may fail because another
-// process has just made the same change, so ensure checks isDone again before it returns change's error.
+// ensure calls the function change unless isDone reports true, and repeats the call while the cluster is busy. The call may fail
+// because another process has just made the same change, so ensure checks isDone again before it returns that error.
 func ensure(ctx context.Context, isDone func(context.Context) (bool, error), change func(context.Context) error) error {
 	var changeErr error
 	for {
