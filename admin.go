@@ -105,9 +105,8 @@ func (q adminQueries) MissingIndexes(ctx context.Context) []string {
 	return indexes.MissingNames(ctx, q.executions.Collection, indexes.Executions)
 }
 
-// FirstStats is a cheaper Stats that examines at most limit executions, earliest due first. complete is false
-// if more executions have pending entries. Stats.Dead here counts the executions that have dead letters, up
-// to limit+1.
+// FirstStats is a cheaper Stats that examines at most limit executions, earliest due first. The result complete is false if more
+// than limit executions have pending entries. Stats.Dead here counts the executions that have dead letters, up to limit+1.
 func (q adminQueries) FirstStats(ctx context.Context, limit int) (st Stats, complete bool, err error) {
 	ctx = withoutSession(ctx)
 	st, err = q.runPendingStatsPipeline(ctx, limitPipelineToEarliestDue(limit, q.documentRules.CountPending(q.now())))

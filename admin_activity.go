@@ -25,8 +25,8 @@ const (
 	maxDocumentsPerDueScan = maxDocumentsPerScan / 2
 )
 
-// scanActivity reads the lease and paused_at fields of the executions that are most likely to be leased or paused.
-// complete is false if it may have missed some.
+// scanActivity reads the lease and paused_at fields of the executions that are most likely to be leased or paused. The
+// result complete is false if the scan may have missed such an execution.
 func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bson.Raw, complete bool, err error) {
 	due, next, paused := document.ActivityQueries(now, maxDocumentsPerDueScan)
 	complete = true
@@ -50,8 +50,8 @@ func (q adminQueries) scanActivity(ctx context.Context, now float64) (docs []bso
 	return docs, complete, nil
 }
 
-// findActive reads up to limit of the executions that scanActivity finds. since selects an execution and returns its
-// sort time; the earliest come first. The bool is false if more executions may match.
+// findActive reads up to limit of the executions that scanActivity finds. The function since reports whether to include an
+// execution, and returns the time to sort it by. The earliest come first. The bool result is false if more executions may match.
 func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fields bson.D, since func(bson.Raw) (float64, bool)) ([]bson.Raw, bool, error) {
 	oldestFirst := func(docs []bson.Raw) []bson.Raw {
 		docs = slices.DeleteFunc(docs, func(doc bson.Raw) bool { _, ok := since(doc); return !ok })
@@ -76,8 +76,8 @@ func (q adminQueries) findActive(ctx context.Context, now float64, limit int, fi
 	return oldestFirst(found), complete && len(ids) == len(docs), err
 }
 
-// InProgress returns up to limit leased executions, longest leased first. complete is false if there are more, or
-// may be: the search ends after 500 due executions and 500 that are due next.
+// InProgress returns up to limit leased executions, longest leased first. The result complete is false if there may be
+// more. The search ends after 500 due executions and 500 that are due next.
 func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []hook.Leased[Summary, Entry], complete bool, err error) {
 	now := q.now()
 	docs, complete, err := q.findActive(withoutSession(ctx), now, limit, document.SummaryAndFirstEntryFields, func(doc bson.Raw) (float64, bool) {
@@ -114,8 +114,8 @@ func (q adminQueries) Paused(ctx context.Context, limit int) (paused []Summary, 
 
 var finishedCursorFilterHash = cursor.Digest("finished")
 
-// RecentlyFinished returns a page of finished executions, newest first. A page can be short although Next is set,
-// because it skips documents that hold only trace steps, which also have a finished_at.
+// RecentlyFinished returns a page of finished executions, newest first. Documents that hold only trace steps also have
+// a finished_at, and are skipped. A page can therefore be short although Next is set.
 func (q adminQueries) RecentlyFinished(ctx context.Context, after string, limit int) (*Page, error) {
 	limit, err := validateAndDefaultLimit("limit", limit)
 	if err != nil {

@@ -91,7 +91,7 @@ type claimRequest struct {
 	firstAttemptsOnly          bool
 	queuePosition              *claimQueuePosition
 	bound                      *scanbound.Bound // relays only: lets a busy relay skip the start of the due_at index
-	floor                      float64          // the value of bound for this claim; see document.DueRange.Floor
+	floor                      float64          // the due_at below which this claim does not read; comes from the field bound
 	isExhaustive               bool             // an empty result must prove that nothing is due on any shard
 
 	moreExecutionsDue bool // set by the claim: another claim would probably find due executions too
@@ -206,7 +206,7 @@ type claimPageResult struct {
 	foundCount            int     // number of executions that the query returned
 	attemptedLeaseCount   int     // number of executions that the write tried to lease
 	didRepairDocument     bool    // the claim fixed a malformed entry or a wrong due_at, so rereading the page may find more work
-	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found; without any, firstDueAt is the present
+	firstDueAt, lastDueAt float64 // due_at of the first and the last execution found; on an empty page, firstDueAt is now
 	moreExecutionsDue     bool    // more executions may be due, before or after this page
 	isLastPage            bool    // no execution is due after this page
 	writeTimedOut         bool
@@ -262,8 +262,10 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	return p, err
 }
 
-// findDueExecutions also finds commits that are not durable yet, so that a claim and its commit can wait for a majority together.
-// The claim's write requires everything that the lease reports, so no lease has data of a commit that a failover has undone.
+// findDueExecutions reads one page of due executions. Except behind a router, it can return commits that are not
+// durable yet, so that such a commit and the claim's write can wait for a majority together. This is safe, because the
+// claim either reads the entries again or takes the lease only if they are still stored. No lease therefore has data of
+// a commit that a failover has undone.
 func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) ([]bson.Raw, error) {
 	find := func(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 		if c.mustWaitForAllShards() {
@@ -300,7 +302,7 @@ func (c claimableExecution) previousHolderMayHaveCrashed() bool {
 //   - A document that has nothing due, or is leased or paused, gets a corrected due_at.
 //   - A document with an invalid _id is excluded from all future claims.
 //
-// locked lists the executions whose due_at update timed out.
+// The result locked lists the executions whose due_at update timed out.
 func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) (claimable []claimableExecution, locked []string, err error) {
 	now := s.now()
 	var notDue []string

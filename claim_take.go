@@ -163,8 +163,9 @@ func (s *Store) updateUnlessLocked(ctx context.Context, leaseEnd float64, n int,
 	return modified, err
 }
 
-// readBackLeases finds out which executions a batched write has leased, because the server's reply has only a
-// count. If a locked or oversized document made the write fail, it tries again to lease the others.
+// readBackLeases finds out which executions a batched write has leased, because the server's reply has only a count.
+// The parameter cause is the write's error, or nil. If a locked or oversized document made the write fail,
+// readBackLeases tries again to lease the remaining candidates.
 func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams, cause error) ([]*Lease, error) {
 	timeout := s.claims.timeoutForLockWaitAndWrite()
 	switch {
@@ -206,8 +207,8 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 }
 
 // salvageLeases returns the leases that a claim has taken on the available shards, after another shard has failed to
-// confirm its writes with the error cause. Without this function, one unavailable shard would make every claim that
-// involves it return no leases at all.
+// confirm the claim's writes. The parameter cause is the error of that failure. Without this function, one unavailable
+// shard would make every claim that involves it return no leases at all.
 func (s *Store) salvageLeases(ctx context.Context, candidates []*Lease, token string, cause error) ([]*Lease, error) {
 	if !s.isSharded() || s.cfg.WriteConcern.W != "majority" { // only a majority read proves that a lease is durable
 		return nil, cause
@@ -235,7 +236,7 @@ func (s *Store) readDurableLeasedDocuments(ctx context.Context, leased document.
 	if err != nil {
 		return nil, err
 	}
-	// Skip waiting for the disk if an execution's version equals that in its known lease, which is durable.
+	// The versions in the parameter known are already durable. Wait for the disk only for documents at another version.
 	durable := make(map[string]int64, len(known))
 	for _, l := range known {
 		durable[l.ExecutionID] = l.executionVersion

@@ -130,9 +130,9 @@ func (s *Store) runWriteWithLockTimeout(ctx context.Context, leaseEnd float64, w
 // maxClaimProbes is how many executions of a timed-out claim are claimed individually to test for a locked document.
 const maxClaimProbes = 8
 
-// claimIfOneIsLocked handles a batched claim that timed out. It claims a few candidates individually. If those show
-// that a document is locked, it claims the rest individually too. Otherwise the server is slow, and the rest are left
-// to the next batch.
+// claimIfOneIsLocked handles a batched claim that timed out. It claims a few candidates individually. If some of those
+// claims succeed and others are interrupted, a document is probably locked, so it claims the rest individually too.
+// Otherwise it leaves the rest to the next batch.
 func (s *Store) claimIfOneIsLocked(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
 	if len(candidates) <= maxClaimProbes {
 		return s.claimIndividually(ctx, candidates, params)
@@ -186,7 +186,8 @@ func (s *Store) awaitWritesDurable(ctx context.Context, ids ...string) error {
 	})
 }
 
-// probeServer implements ProbeServer of runner.Source and batch.Watch.
+// probeServer sends a write that no locked document can block, to find out whether the server itself is slow. Behind a
+// router it does nothing. It implements ProbeServer of runner.Source and batch.Watch.
 func (s *Store) probeServer(ctx context.Context) error {
 	if s.isSharded() {
 		return nil
@@ -203,10 +204,10 @@ func (c *claimState) runWriteAndRecordLatency(ctx context.Context, write func(co
 	return err
 }
 
-// timedOutClaims remembers the writes that tried to take a lease and timed out: claims, and commits with a handover.
-// The server may still apply such a write, which leaves a stray lease that no worker uses. The store looks for these
-// leases and releases them. Otherwise a stray lease would block its execution until it expired, and the expiry would be
-// mistaken for a worker's crash.
+// timedOutClaims remembers the writes that tried to take a lease and timed out: claims, and commits that take the lease
+// for a local relay (see lease_handover.go). The server may still apply such a write, which leaves a stray lease that
+// no worker uses. The store looks for these leases and releases them. Otherwise a stray lease would block its execution
+// until it expired, and the expiry would be mistaken for a worker's crash.
 type timedOutClaims struct {
 	mu      sync.Mutex
 	tracked map[timedOutClaim]claimTracking
@@ -300,14 +301,16 @@ func (l *timedOutClaims) endPostponements() {
 	}
 }
 
-// releaseStrayLeases looks for the leases of timedOutClaims, and releases them. It forgets a claim only if a complete
-// read after the claim's overdueAt finds no lease. Forgetting by time alone would miss the lease if an outage had
-// prevented every read until then. If isInAHurry is true, releaseStrayLeases does not wait long for a locked document.
+// releaseStrayLeases looks for the leases of timedOutClaims, and releases them. It stops looking for a claim's lease
+// only if a read that starts after the claim's overdueAt, and that every shard answers, does not find the lease.
+// Forgetting by time alone would miss the lease if an outage had prevented every read until then. If isInAHurry is
+// true, releaseStrayLeases does not wait long for a locked document.
 func (s *Store) releaseStrayLeases(ctx context.Context, isInAHurry bool) (found bool, err error) {
 	began := time.Now()
 	isShardUnavailable := s.executions.KnownRouting().IsDegraded()
 	expected := s.claims.timedOutClaims.matching(func(t claimTracking) bool {
-		// While a shard is unavailable, skip overdue claims. No read is complete then, so every claim would wait for the shard again.
+		// While a shard is unavailable, skip overdue claims. They cannot be forgotten until every shard answers, so each new
+		// claim would wait for that shard again.
 		return !began.Before(t.retryAt) && (!isShardUnavailable || began.Before(t.overdueAt))
 	})
 	strays, isPartial, err := s.findStrayLeases(ctx, expected)

@@ -46,8 +46,8 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 // pollExecutionDocs is like findExecutionDocs, but does not wait for an unavailable shard. If partial is true, docs
 // lacks that shard's documents.
 //
-// Behind a router, it ignores q.IsLocal. A rollback there can give an undone entry's sequence number to another entry, so a claim
-// could deliver the undone one.
+// Behind a router, it ignores q.IsLocal. On a sharded cluster, a rollback can undo an entry, and another entry can then
+// get its sequence number. A claim that had read the undone entry with a local read could deliver it.
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -143,8 +143,8 @@ func (s *Store) updateAndResendOnce(ctx context.Context, filter bson.D, update a
 	return res.MatchedCount, resent, nil
 }
 
-// updateExecutions updates n executions in one command. build returns the filter and the update for the executions with
-// the indexes from to to-1. It is called once for all of them, or behind a router once for each.
+// updateExecutions updates n executions in one command. The function build returns the filter and the update for the
+// executions in the index range [from, to). It is called once for all n executions, or, behind a router, once for each.
 func (s *Store) updateExecutions(ctx context.Context, n int, build func(from, to int) (bson.D, any)) (*mongo.BulkWriteResult, error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

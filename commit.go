@@ -77,8 +77,8 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 	contents.Acks.MayEndLease = scope.mayEndLease(contents)
 	start := time.Now()
 	a, err := s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
-	// A commit must not fail because of optional data. If the document is full, retry without the times of the trace steps,
-	// then without the metadata of Config.Carry, then without the lease's record of acks.
+	// A commit must not fail because of optional data. If the document is full, retry without the times of the trace
+	// steps, then without the metadata of Config.Carry, then without recording the commit's acks in the stored lease.
 	if errors.Is(err, ErrTooLarge) && !inTransaction && contents.Trace != nil {
 		contents.DropsTraceTimes = true
 		a, err = s.prepareAndApplyCommit(ctx, h, contents, inTransaction)
@@ -135,8 +135,8 @@ type commitAttempt struct {
 }
 
 // dropShortcuts turns off two optimizations for the commit's next send: overwriting the stored list of events, and
-// taking the lease for a local relay. Both keep the update from matching if another writer has added an event or taken
-// the lease.
+// taking the lease for a local relay. With these optimizations, the update matches no document if another writer has
+// added an event or taken the lease.
 func (a *commitAttempt) dropShortcuts() {
 	a.MayReplaceEvents = false
 	a.NewLease = nil
@@ -213,9 +213,9 @@ func (s *Store) tryAllocateSequenceNumbers(ctx context.Context, a *commitAttempt
 // either adjusts and resends the commit or returns an error.
 //
 // The update's filter requires the loaded version. It also requires that version's commit ID, so that it cannot match
-// an execution that was deleted and recreated. A resend can fix three other conditions of the filter: that the
-// processed event's ID is new, the next trace index, and the times of acked timers. It cannot fix a lease token that
-// has changed.
+// an execution that was deleted and recreated. The filter also checks that the processed event's ID is new, that the
+// trace index is the next one, and that acked timers have the expected times. If one of these three checks fails, the
+// commit can be adjusted and resent. If the lease token has changed, it cannot.
 //
 // If a first commit gets a duplicate key error, the read shows whether the existing document is another writer's, this
 // commit's, or holds only steps from AppendTrace.

@@ -32,7 +32,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 	h.rememberUnknownOutcomeCommit(a)
 	resolveCtx, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
-	// seen is true once a read has found the commit in the document. The commit may not be journaled yet.
+	// The variable seen is true once a read has found the commit in the document. The commit may not be journaled yet.
 	seen := false
 	timeout := max(s.cfg.OutcomeTimeout/2, time.Millisecond) // one delayed reply must not use up all the time
 	var backoff mongox.Backoff
@@ -51,7 +51,7 @@ func (s *Store) resolveUnknownOutcome(ctx context.Context, h *Header, a *commitA
 		mayResend := !inFlight || a.OldVersion > 0
 		round := resolveCtx
 		cancel := func() {}
-		if timeout > 0 { // timeout is 0 once it has outgrown its maximum; each command still has its own
+		if timeout > 0 { // 0 once the doubling has passed its maximum; each command still has its own timeout
 			round, cancel = context.WithTimeout(resolveCtx, timeout)
 		}
 		applied, finalErr, err := s.tryResolveOutcome(round, h, a, mayResend, &seen)
@@ -117,9 +117,9 @@ func (s *Store) recheckCommitErrAgainstLateReply(ctx context.Context, h *Header,
 	return finalErr
 }
 
-// tryResolveOutcome looks for a commit in the document, and may resend the commit if it is not there. The
-// caller must try again unless applied is true or finalErr reports a permanent failure. err only explains why
-// this try was inconclusive. commitSeen remembers between calls that the commit was found.
+// tryResolveOutcome looks for a commit in the document, and may resend the commit if it is not there. If applied is false
+// and finalErr is nil, the outcome is still unknown and the caller must try again; err then says why, or is nil. A non-nil
+// finalErr is a permanent failure. The flag *commitSeen remembers between calls that a read has found the commit.
 func (s *Store) tryResolveOutcome(ctx context.Context, h *Header, a *commitAttempt, mayResend bool, commitSeen *bool) (applied bool, finalErr, err error) {
 	var status writeStatus
 	if !*commitSeen {
@@ -171,9 +171,9 @@ func (s *Store) awaitDocumentDurable(ctx context.Context, filter bson.D, id stri
 	return err == nil && res.MatchedCount == 1, err
 }
 
-// withOutcomeTimeout returns the context for finding out whether a write was applied. For the first
-// Config.OutcomeTimeout it ignores ctx, and only a relay's shutdown can cancel it. After that it ends when
-// ctx does. If ctx has no deadline, Config.OpTimeout from now serves as its deadline.
+// withOutcomeTimeout returns the context for finding out whether a write was applied. The returned context lasts at
+// least Config.OutcomeTimeout even if ctx ends, unless a relay's shutdown cancels it. After that time, it ends when ctx
+// does. If ctx has no deadline, Config.OpTimeout from now serves as its deadline.
 func (s *Store) withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	minDeadline := time.Now().Add(s.cfg.OutcomeTimeout)
 	deadline, hasDeadline := ctx.Deadline()
@@ -199,7 +199,8 @@ func (s *Store) readCommitDiagnosticFields(ctx context.Context, from reader, a *
 	return s.findByID(ctx, from, a.ID, a.DiagnosticFields())
 }
 
-// readAfterCommit is like readCommitDiagnosticFields, with the reads that suit the commit's writeErr.
+// readAfterCommit is like readCommitDiagnosticFields, but chooses the reader itself, so that stale data cannot lead to a
+// wrong decision about the commit. writeErr is the error of the commit's write, or nil if the write matched no document.
 func (s *Store) readAfterCommit(ctx context.Context, h *Header, a *commitAttempt, writeErr error) (bson.Raw, error) {
 	if writeErr != nil || h.commitsWithUnknownOutcome() != nil { // the commit may have been applied on one member only
 		return s.readCommitDiagnosticFields(ctx, s.currentReader, a)
@@ -211,9 +212,10 @@ func (s *Store) readAfterCommit(ctx context.Context, h *Header, a *commitAttempt
 	return s.confirmNotStale(ctx, a.ID, a.DiagnosticFields(), durable)
 }
 
-// mayDecideFromStale reports whether doc leads to the right decision even if it is stale. It must hold the ID of the loaded commit.
-// A later version then proves a conflict. The loaded version leads to a resend, which is safe only without acks and a lease:
-// stale data can lack an acked timer, or the lease's token.
+// mayDecideFromStale reports whether doc is enough to classify the commit, even if doc is stale. For that, doc must
+// hold the commit ID of the version that the caller loaded. If doc is at a later version, it proves a conflict. If doc
+// is still at the loaded version, the commit is resent. That is safe only if the commit has no acks and no lease token,
+// because a stale doc can lack an acked timer or the token.
 func (a *commitAttempt) mayDecideFromStale(doc bson.Raw) bool {
 	if a.Base.CommitID == (document.CommitID{}) || document.SlotOf(doc, a.OldVersion) != a.Base.CommitID {
 		return false

@@ -38,9 +38,9 @@ func newSequenceCounters(s *Store) *sequenceCounters {
 	return c
 }
 
-// Increment reserves n sequence numbers that are greater than above, and returns the last. If the counter is missing or
-// is below above, as after a restore from a backup, it first jumps past all numbers in use. Otherwise a new event would
-// reuse a number, and its receiver would drop it as a duplicate.
+// Increment reserves n sequence numbers and returns the last. All of them are greater than the parameter above. If the
+// counter is missing or too low for that, as after a restore from a backup, Increment first raises it past all numbers
+// in use. Otherwise a new event would reuse a number, and its receiver would drop it as a duplicate.
 func (c *sequenceCounters) Increment(ctx context.Context, kind int, n, above int64, reservationID bson.ObjectID) (int64, error) {
 	counterKind := document.Kind(kind)
 	change := rawbson.Op("$inc", rawbson.Op("n", n))
@@ -148,9 +148,9 @@ func (c *sequenceCounters) upsertCounter(ctx context.Context, kind document.Kind
 }
 
 // safeCounterRestartValue returns a value from which a lost counter can restart without reusing a number: the Unix time
-// in microseconds, or minValue if that is larger. No counter has passed that time: commits take less than one number
-// per microsecond, and TakeBlock caps the blocks that it takes. The system clock is used, because Config.Clock may be
-// frozen.
+// in microseconds, or minValue if that is larger. No counter is higher than that time, because commits use less than
+// one number per microsecond, and TakeBlock shortens any block that would exceed it. The system clock is used, because
+// Config.Clock may be frozen.
 func safeCounterRestartValue(minValue int64) int64 { return max(minValue, time.Now().UnixMicro()) }
 
 // mayHaveUsedSequenceNumbers reports whether any execution may have been given a sequence number of this
@@ -214,9 +214,9 @@ func (all rangeAllocators) allocate(ctx context.Context, c *document.Commit) (er
 // maxClockSkew is how far the clock of a process that restarts a lost counter may be behind those of the others.
 const maxClockSkew = time.Minute
 
-// TakeBlock implements sequence.BlockSource. Ranges can use up more than one number per microsecond, so TakeBlock
-// shortens a block that would take the counter past the Unix time in microseconds. safeCounterRestartValue relies on
-// that limit, which also keeps numbers below 2^53.
+// TakeBlock implements sequence.BlockSource. The ranges that executions reserve (see usesRanges) can use up more than
+// one number per microsecond, so TakeBlock shortens a block that would take the counter past the Unix time in
+// microseconds. safeCounterRestartValue relies on that limit, which also keeps numbers below 2^53.
 func (c *sequenceCounters) TakeBlock(ctx context.Context, counter int, minSize, maxSize, above int64) (sequence.Block, error) {
 	kind := document.Kind(counter)
 	for {

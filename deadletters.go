@@ -185,7 +185,7 @@ func (s *Store) DeadLetters(ctx context.Context, opts DeadLetterOptions) (*DeadL
 	return s.readDeadLetterPage(ctx, opts, nil)
 }
 
-// readDeadLetterPage implements DeadLetters. fields, if not nil, replaces the projection.
+// readDeadLetterPage implements DeadLetters. The parameter fields, if not nil, replaces the default projection.
 func (s *Store) readDeadLetterPage(ctx context.Context, opts DeadLetterOptions, fields any) (*DeadLetterPage, error) {
 	limit, err := validateAndDefaultLimit("DeadLetterOptions.Limit", opts.Limit)
 	if err != nil {

@@ -272,7 +272,7 @@ func (s *Store) forEachPurgeableBatch(ctx context.Context, opts PurgeOptions, vi
 }
 
 // selectPurgeableExecutions returns the finished executions that Purge may delete. It leaves out executions with
-// pending work, those that the hook keeps, and children that their parent still needs.
+// pending work, those that package flow's purge hook keeps, and children that their parent still needs.
 func (s *Store) selectPurgeableExecutions(ctx context.Context, finished []bson.Raw, keepWhileParentRuns bool) ([]bson.Raw, error) {
 	docs := slices.DeleteFunc(slices.Clone(finished), s.documentRules.MustNotPurge)
 	if h := s.flow.purgeHook.Load(); h != nil {

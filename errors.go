@@ -204,7 +204,6 @@ func invalidFieldError(field, reason string) error {
 	return &ValidationError{Field: field, Reason: reason}
 }
 
-// validateRequiredText checks an ID or other text that must not be empty.
 func validateRequiredText(field, s string) error {
 	if s == "" {
 		return invalidFieldError(field, "must not be empty")

@@ -216,8 +216,8 @@ func addLabelsToCommit(c *document.Contents, exe Execution) error {
 
 // keepSearchLabelsOfNewerRelease stops an older release of a program from erasing the labels (see Labeled) that a newer
 // release added. The commit keeps a stored label if it has the same name or value as a stored JSON field that the
-// execution's Go type lacks. A label that this type computes for the stored snapshot is not kept, because the caller's
-// change has then removed it.
+// execution's Go type lacks. There is one exception. If the Go type computes the label for the stored snapshot but not
+// for exe, the caller's change has removed the label, so it is not kept.
 func keepSearchLabelsOfNewerRelease(c *document.Contents, h *Header, exe Execution, exeJSON []byte) {
 	stored := h.cache.Labels
 	if c.Labels == "" || c.Labels == stored || c.Labels == document.UnknownLabels || stored == document.UnknownLabels {
@@ -276,7 +276,6 @@ func validateLabels(field string, labels map[string]string) error {
 	return nil
 }
 
-// validateLabel checks the length and the characters of a label's key and value.
 func validateLabel(key, value string) error {
 	for _, part := range []struct {
 		name, text         string

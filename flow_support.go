@@ -86,14 +86,14 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 	})
 }
 
-// Limits returns the store for the concurrency and rate limits of this queue. The limits are kept apart from the runs,
-// because earlier releases would mistake them for runs, and their timers would have to wait for workers that are busy
-// with runs.
+// Limits returns the store for the concurrency and rate limits of this queue. The limits are kept apart from the runs, because
+// earlier releases would mistake them for runs, and the limits' timers would have to wait for workers that are busy with runs.
 func (f flowSupport) Limits() (*Store, error) {
 	return f.derive(runformat.LimitsPrefix, "executions", func(limits *Store) { limits.flow.holdsLimits = true })
 }
 
-// derive returns the store whose prefix is this store's plus prefix. It calls adjust if it creates that store.
+// derive returns the store whose Config.Prefix is this store's followed by the parameter prefix. The first call for a
+// prefix creates that store, and passes it to the function adjust.
 func (f flowSupport) derive(prefix, longestCollection string, adjust func(*Store)) (*Store, error) {
 	f.flow.derived.mu.Lock()
 	defer f.flow.derived.mu.Unlock()
@@ -164,12 +164,12 @@ func (f flowSupport) InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook {
 	return *f.flow.purgeHook.Load()
 }
 
-// WithOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
+// WithOpTimeout limits one command to Config.OpTimeout; see Store.withOpTimeout.
 func (f flowSupport) WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return f.withOpTimeout(ctx)
 }
 
-// Encode encodes v as an event is encoded. Errors name field.
+// Encode encodes v in the same way as an event. The parameter field names v in validation errors.
 func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, err error) {
 	e, err := f.encodeEvent(id, v)
 	if invalid, ok := err.(*ValidationError); ok {
@@ -178,7 +178,7 @@ func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, 
 	return e.Event, e.IsJSON, err
 }
 
-// Decode reverses Encode. Unlike the default Codec, it keeps big integers in interfaces.
+// Decode reverses Encode. Unlike the default Codec, it does not round a big integer that it decodes into an interface value.
 func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
 	if isJSON || f.usesJSON {
 		return codec.UnmarshalJSON(data, v)
@@ -194,7 +194,7 @@ func (f flowSupport) Carry(ctx context.Context, id string) map[string]string {
 	return f.carryWithinLimits(ctx, id)
 }
 
-// ValidateLabels checks labels as Commit does. Errors name field.
+// ValidateLabels checks labels as Commit does. The parameter field names the labels in validation errors.
 func (flowSupport) ValidateLabels(field string, labels map[string]string) error {
 	return validateLabels(field, labels)
 }
@@ -240,10 +240,9 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run Execution) (isDe
 	return isDeleted, wrapDriverError("delete", h.ID, err)
 }
 
-// LoadHandedOver fills run without a read, if the commit that emitted the handler's event also took the lease (a
-// handover). ctx is the handler's context. The returned times say when that commit was sent: run is as current as a
-// read that began then. ok is false if the caller must load the run instead, for example because a claim took the
-// lease.
+// LoadHandedOver fills run without a read, if the commit that emitted the handler's event also took the lease (a handover).
+// ctx is the handler's context. The returned times say when that commit was sent. The filled value is as current as a read
+// that began at that time. ok is false if the caller must load the run instead, for example because a claim took the lease.
 func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run Execution) (byConfigClock, bySystemClock time.Time, ok bool) {
 	sc := f.leaseScopeFor(ctx, id)
 	if sc == nil || sc.lease.handover == nil || sc.lease.numEntries() > 1 { // an earlier handler may have committed
@@ -253,8 +252,8 @@ func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run Executio
 	return offer.sentAt, offer.sentAtSystemTime, offer.execution.decodeInto(run)
 }
 
-// WasBuried reports whether event was a dead letter and has been requeued. Its Attempt then does not
-// count the attempts from before it was dead-lettered.
+// WasBuried reports whether event was a dead letter and has been requeued. The event's Attempt then does not count the
+// attempts from before it was dead-lettered.
 func (flowSupport) WasBuried(event OutboxEntry) bool { return event.wasBuried }
 
 // CommitUnderLease commits the snapshot of a run and acks nothing. If restartsAttemptCount is set, the commit counts as

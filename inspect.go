@@ -220,7 +220,7 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error
 	return s.readStuckPage(ctx, opts, nil)
 }
 
-// readStuckPage implements Stuck. fields, if not nil, replaces the projection.
+// readStuckPage implements Stuck. The parameter fields, if not nil, replaces the default projection.
 func (s *Store) readStuckPage(ctx context.Context, opts StuckOptions, fields any) (*StuckPage, error) {
 	limit, err := validateAndDefaultLimit("StuckOptions.Limit", opts.Limit)
 	if err != nil {

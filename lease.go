@@ -137,8 +137,8 @@ func decodeEntries[E any](id string, kind document.Kind, values []bson.RawValue,
 	return entries
 }
 
-// setEntryTokensAndAttempts sets Token and Attempt on every entry. Delivery is in order and stops at a
-// failure, so only the first entry counts as retried. It gets the lease's attempt number; the others get 1.
+// setEntryTokensAndAttempts sets Token and Attempt on every entry. Delivery is in order and stops at a failure, so only
+// the first entry counts as retried. That entry gets the lease's attempt number; the others get 1.
 func (l *Lease) setEntryTokensAndAttempts() {
 	attempt := l.Attempt
 	for i := range l.Spawns {
@@ -357,7 +357,7 @@ func (s *Store) extendLeases(ctx context.Context, leases []*Lease, until float64
 	return lost, nil
 }
 
-// heldFilter matches the executions of leases that still have one of these leases' tokens.
+// heldFilter matches each execution of the given leases whose document still has the token of any of those leases.
 func heldFilter(leases []*Lease) bson.D {
 	tokens := make([]string, len(leases))
 	for i, l := range leases {

@@ -24,8 +24,8 @@ type leaseFinishUpdate struct {
 	allowsTimersDuringBackoff bool // the new lease field starts a backoff during which timers may still fire
 	mayBeApplied              bool // an earlier send may have applied the update, so matching nothing does not prove a lost lease
 
-	// unconfirmed is set to true once a send has failed but may have been applied. It is nil for relays, which accept any
-	// holder's finish and therefore never need ErrUnknownOutcome.
+	// *unconfirmed is set to true once a send has failed but may have been applied. The pointer is nil for relays. A relay
+	// does not care which lease holder has finished the lease, so it never needs ErrUnknownOutcome.
 	unconfirmed *bool
 }
 
@@ -95,9 +95,9 @@ func (s *Store) finishLeases(ctx context.Context, leases []*Lease, finishUpdates
 	return lost, nil
 }
 
-// finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a
-// cheap update, which skips an execution that has gained an entry since the claim. If allEnded is false, current holds
-// the documents as last read, so that the caller can finish the leases that are still held one by one.
+// finishRemainingLeases sends a second batch for the leases that the first batch did not end. The first batch uses a cheap
+// update, which skips an execution that has gained an entry since the claim. If allEnded is false, the map current holds the
+// documents as last read. The caller uses them to find the leases that are still held, and finishes those one by one.
 func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, finishUpdates []leaseFinishUpdate, docs map[string]bson.Raw, now float64) (allEnded bool, current map[string]bson.Raw, err error) {
 	var held []*Lease
 	var heldUpdates []leaseFinishUpdate
@@ -125,7 +125,7 @@ func (s *Store) finishRemainingLeases(ctx context.Context, leases []*Lease, fini
 	return false, current, err
 }
 
-// finishSingleLease completes, retries or releases one lease. done is false if the lease was lost.
+// finishSingleLease completes, retries or releases one lease. It returns false if the lease was lost.
 func (s *Store) finishSingleLease(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, now float64) (done bool, err error) {
 	finishUpdate.acksAllEntries = false
 	matched, err := s.sendFinishUpdates(ctx, []*Lease{l}, []leaseFinishUpdate{finishUpdate}, now)
@@ -237,9 +237,9 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 		acksAll, acksAllTimers, released bool
 		split                            bool
 		unique                           int // nonzero for a lease that needs its own update
-		// token keeps leases from different batch claims in separate updates. An update matches "ID in ids
-		// and token in tokens", not pairs. If claims A and B shared an update, and B had taken over one of
-		// A's executions, finishing A's lease would end B's.
+		// The field token keeps leases from different batch claims in separate updates. An update matches "ID in ids and
+		// token in tokens", not pairs. If claims A and B shared an update, and B had taken over one of A's executions,
+		// finishing A's lease would end B's.
 		token string
 	}
 	var keys []groupKey
@@ -277,9 +277,9 @@ func groupCompatibleUpdates(leases []*Lease, finishUpdates []leaseFinishUpdate) 
 	return groups
 }
 
-// canCompleteWithoutUpdatePipeline reports whether the lease can be completed by simply emptying the stored
-// lists of entries, which is cheaper than removing each entry with an aggregation pipeline. That requires the
-// keys to include all events and spawns, and either all timers or, if the handlers have removed them, none.
+// canCompleteWithoutUpdatePipeline reports whether the lease can be completed by simply emptying the stored lists of
+// entries, which is cheaper than removing each entry with an aggregation pipeline. For that, keys must include all events
+// and spawns of the lease. It must also include either all timers, or no timer if the handlers have already removed them.
 func canCompleteWithoutUpdatePipeline(l *Lease, keys []document.Key) bool {
 	sequenced := len(l.Outbox) + len(l.Spawns)
 	coversEntries := len(keys) == l.numEntries() || len(keys) == sequenced && !slices.ContainsFunc(keys, isTimerKey)

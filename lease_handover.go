@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
-// If a relay of the store has a free worker, a commit takes the lease on the events that it emits. It then hands the
-// events and the snapshot over in memory, which saves a claim and a read.
+// If a relay of the store has a free worker, a commit that emits events can also take the execution's lease. The commit then
+// passes the events and the snapshot to that worker in memory. This is called a handover, and saves a claim and a read.
 
 // handover is a commit's offer of work to a relay.
 type handover struct {
@@ -52,9 +52,9 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 // offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the
 // lease.
 //
-// The lease is stored like that of a claim, so relays of earlier releases respect it. Its duration counts from when the
-// commit is sent. If it counted from the reply, a handler could start after a slow commit although the stored lease had
-// expired and another relay had taken over.
+// The lease is stored like that of a claim, so relays of earlier releases respect it. The lease's duration counts from
+// when the commit is sent. If it counted from the reply, a handler could start after a slow commit although the stored
+// lease had expired and another relay had taken over.
 func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
 	a.NewLease = nil // a repeated commit may still carry the lease of its first send
 	relays := s.relays.all()

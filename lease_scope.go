@@ -33,7 +33,7 @@ type leaseScope struct {
 	relayWakeupCount         int              // number of commits under this lease that woke the relay
 	hasArmedTimer            bool             // a commit under this lease has armed a timer
 	hasEndedLease            bool             // a commit has also removed the lease
-	mayHaveEndedLease        bool             // a commit whose reply was lost may have done so
+	mayHaveEndedLease        bool             // a commit whose reply was lost may have removed the lease
 	removedEntryKeys         []document.Key   // entries that handlers have dead-lettered, and timers that they have acked
 }
 
@@ -51,7 +51,8 @@ func (s *Store) newCachedExecution(h Header) *cachedExecution {
 	return &cachedExecution{header: h, cachedAtSystemTime: time.Now(), cachedAtConfigClockTime: s.cfg.Clock.Now()}
 }
 
-// unlessStale returns c, or nil if Update cannot use the result of a commit that took the given time.
+// unlessStale returns c if Update may use it instead of a read. It returns nil if c has no JSON snapshot, or if the
+// commit was so slow that c is too stale. The parameter took is the commit's duration.
 func (c *cachedExecution) unlessStale(took time.Duration) *cachedExecution {
 	if c.header.cache.storedSnapshotJSON == nil || took > maxCommitLatencyToCacheResult {
 		return nil

@@ -10,9 +10,9 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 )
 
-// A new primary answers a majority read from the last commit point that it heard of, so the read can miss acknowledged
-// writes. If such a read decided what a write has done, a relay could take its lease for lost, and never repeat a failed
-// completion. The handler would then be called again.
+// After a failover, the new primary answers a majority read from the last majority commit point that it knows of, so the read can
+// miss acknowledged writes. Such a read must not be used to find out whether a write was applied. For example, a relay could miss
+// its own lease, conclude that the lease was lost, and not repeat a failed completion. The handler would then be called again.
 
 // reader returns a handle of the executions collection with a certain read concern. In a session, or with a write concern
 // weaker than majority, every reader returns the plain handle.
@@ -37,9 +37,9 @@ func (s *Store) durableReader(ctx context.Context) (*mongo.Collection, error) {
 	return routing.WholeTransactionReader(s.executions.Collection), nil
 }
 
-// latestReader returns no data older than this client's acknowledged writes and reads, but may return writes that are not
-// yet durable. Its reads are local, which is safe because the driver never returns to a former primary. A router may do
-// so, and there the reads are linearizable.
+// latestReader returns no data older than this client's acknowledged writes and reads, but may return writes that are
+// not yet durable. It uses local read concern, which is safe because the driver never switches back to a former
+// primary. A router may switch back, so behind a router the reads are linearizable.
 func (s *Store) latestReader(ctx context.Context) (*mongo.Collection, error) {
 	coll, err := s.durableReader(ctx)
 	if err != nil || s.hasFixedReadConcern(ctx) || s.isSharded() {
@@ -60,8 +60,9 @@ func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
 	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
 }
 
-// findAfterUnmatchedWrite reads the execution that an acknowledged write has not matched, or returns nil. A local read alone would
-// not do: a caller could get a conflict with an unreplicated version 5, and then load version 4.
+// findAfterUnmatchedWrite reads an execution after a write to it has matched no document. It returns nil if the
+// execution does not exist. A local read alone is not enough: the caller could get a conflict with a version 5 that is
+// not replicated yet, and then load version 4.
 func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, fields any) (bson.Raw, error) {
 	durable, err := s.findByID(ctx, s.durableReader, id, fields)
 	if err != nil {
@@ -70,7 +71,8 @@ func (s *Store) findAfterUnmatchedWrite(ctx context.Context, id string, fields a
 	return s.confirmNotStale(ctx, id, fields, durable)
 }
 
-// confirmNotStale returns the result of durableReader if a local read agrees with it, and otherwise that of a current read.
+// confirmNotStale checks the document durable, which was read with durableReader. It returns that document if a local
+// read agrees with it, and otherwise reads the document again with currentReader.
 func (s *Store) confirmNotStale(ctx context.Context, id string, fields any, durable bson.Raw) (bson.Raw, error) {
 	if s.hasFixedReadConcern(ctx) || s.isSharded() || s.isStandalone(ctx) { // all readers show the same data
 		return durable, nil

@@ -274,7 +274,7 @@ func (r *Relay) Run(ctx context.Context) error {
 
 // releaseStrayLeasesAfter returns a function for the end of Run, which releases stray leases (see timedOutClaims).
 // Normally the next claim releases them, but a stopped relay makes no next claim, so their executions would wait until
-// the leases expire. Once ctx has ended, the function keeps to the deadline of the shutdown.
+// the leases expire. Once ctx has ended, the returned function does not run past the deadline of the relay's shutdown.
 func (r *Relay) releaseStrayLeasesAfter(ctx context.Context) (release func()) {
 	limit, end := context.WithCancel(context.WithoutCancel(ctx))
 	unwatch := context.AfterFunc(ctx, func() { time.AfterFunc(runner.StopLimit(r.cfg.StopTimeout), end) })
@@ -403,8 +403,9 @@ const (
 	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
 )
 
-// notifyDuringCommit lets a relay of another process send its claim while the commit waits for a majority. Call stop when the
-// commit has returned. Behind a router it does nothing, because claims there find only durable commits; see pollExecutionDocs.
+// notifyDuringCommit notifies other processes before the commit has returned, so that their relays can send a claim
+// while the commit waits for a majority. Call stop when the commit has returned. Behind a router it does nothing,
+// because claims there find only durable commits; see pollExecutionDocs.
 func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if !hasEntries || due > a.Now || len(s.relays.all()) > 0 || s.isSharded() {
@@ -413,9 +414,9 @@ func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
 	return s.notifier.NotifyDuringWrite(due)
 }
 
-// wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a relay in this process was
-// woken immediately. Relays cannot see the entries of a transaction until it commits. If the caller has started the transaction with the
-// driver, that time is unknown, so the wakeup is delayed a little.
+// wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a relay in this
+// process was woken immediately. Relays cannot see the entries of a transaction until it commits. If the caller has started
+// the transaction directly with the driver, the store does not learn when it commits, so the wakeup is delayed a little.
 func (s *Store) wakeRelaysAfterCommit(ctx context.Context, a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if hasEntries && inTransaction {
@@ -427,9 +428,9 @@ func (s *Store) wakeRelaysAfterCommit(ctx context.Context, a *commitAttempt, inT
 	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
 }
 
-// wakeRelays arranges for a relay to claim an execution when it is due, in Unix seconds. It prefers a relay
-// in this process, and reports whether that relay was woken immediately. If no local relay can take the work,
-// it notifies other processes. definition is the execution's definition ID, or nil if unknown.
+// wakeRelays arranges for a relay to claim execution id at the time due, given in Unix seconds. It prefers a relay in
+// this process, and reports whether that relay was woken immediately. If no local relay can take the work, it notifies
+// other processes. The parameter definition is the execution's definition ID, or nil if unknown.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
@@ -506,8 +507,8 @@ func (r *Relay) idleSleepDuration(ctx context.Context, interval time.Duration) t
 	from, _ := r.bound.Current()
 	first, err := r.nextDueAt(ctx, document.Seconds(from))
 	// An overdue execution may be leased by a crashed process. Lease expiry sends no notification, so keep the short
-	// interval while any execution is overdue. The query above omits executions that were due before r.bound, but
-	// scheduleClaimBelowBound has already scheduled a poll for those.
+	// interval while any execution is overdue. The query above omits executions that were due before r.bound (see package
+	// scanbound), but scheduleClaimBelowBound has already scheduled a poll for those.
 	if err == nil && first > now && r.store.notifier.IsListening() {
 		interval = r.pollIntervalWhileListening
 	}

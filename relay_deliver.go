@@ -284,7 +284,7 @@ func (r *Relay) completeLease(sc *leaseScope, handled []document.Key) {
 }
 
 // finishLeaseAtTimeLimit ends a lease that the relay has worked on for too long, so that other due executions go first.
-// next is the index of the first entry that was not attempted.
+// The parameter next is the index of the first entry that was not attempted.
 func (r *Relay) finishLeaseAtTimeLimit(sc *leaseScope, handled []document.Key, next int) {
 	rest := storedKeysOfEntries(sc.lease.entries()[next:])
 	finishUpdate := leaseFinishUpdate{ackedKeys: handled, newLeaseExpr: document.YieldedLease(r.store.now(), next, rest), smallerLeaseExprIfDocNearlyFull: document.NoLease}
@@ -328,7 +328,8 @@ func (r *Relay) finishLeaseAsync(sc *leaseScope, finishUpdate leaseFinishUpdate,
 			r.reportLeaseLost(sc.lease, err)
 			return
 		}
-		// The execution may have more overdue timers. Their due time can lie below r.bound, where claims look only once a second.
+		// The execution may have more overdue timers. Claims query due times before r.bound only once a second, so lower the
+		// bound to include those timers.
 		if timers := sc.lease.Timers; len(timers) > 0 {
 			r.bound.Include(timers[0].FireAt)
 		}
@@ -433,7 +434,7 @@ func (r *Relay) startAttempt(sc *leaseScope, index int, d entryDelivery, p *leas
 }
 
 // mustStoreStart reports whether the relay must record in the document that the next handler call is starting. With a
-// positive MaxAttempts, it always must. Otherwise the write is reserved for executions that have crashed or failed
+// positive MaxAttempts, it always must. Otherwise it makes that write only for executions that have crashed or failed
 // before, in two cases:
 //   - Delivered entries are not yet acked. A crash would count against the first of them, instead of the entry that
 //     caused it.

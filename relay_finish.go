@@ -51,7 +51,7 @@ func (f *leaseFinisher) init(s *Store, retryPeriod func() time.Duration) {
 	f.OverdueAfter = func() time.Duration { return max(s.cfg.OpTimeout/8, s.claims.timeoutForLockWaitAndWrite()) }
 }
 
-// enqueueFinish queues the update that finishes l, and later calls done with its error, if any.
+// enqueueFinish queues the update that finishes l, and later calls the function done with the update's error, or nil.
 func (f *leaseFinisher) enqueueFinish(ctx context.Context, l *Lease, finishUpdate leaseFinishUpdate, done func(err error)) {
 	f.Add(&leaseFinishRequest{ctx: ctx, lease: l, update: finishUpdate, onDone: done})
 }

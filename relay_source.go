@@ -45,8 +45,8 @@ func (r relayLeaseSource) ClaimLeases(ctx context.Context, d runner.Demand) (lea
 	return leases, c.moreExecutionsDue, wrapDriverError("claim", "", err)
 }
 
-// scheduleClaimBelowBound ensures that a later claim reads the executions that c has omitted. A busy relay omits those
-// that were due before r.bound; see package scanbound.
+// scheduleClaimBelowBound ensures that a later claim reads the executions that the claim c has omitted. A busy relay
+// omits those that were due before r.bound; see package scanbound.
 func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 	from, expiresAt := r.bound.Current()
 	switch usedBound := c.floor > 0; {
@@ -55,7 +55,7 @@ func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 		c.moreExecutionsDue = true
 	case usedBound:
 		r.runner.WakeAt(time.Now().Add(expiresAt.Sub(r.store.systemTime())))
-	case !from.IsZero(): // c has set a new bound. A slow claim may have outlasted it, so wait from now, or polls would run without a pause
+	case !from.IsZero(): // c has set a new bound, which a slow claim can outlast. Wait from now, or polls would run without a pause
 		r.runner.WakeAt(time.Now().Add(scanbound.Lifetime))
 	}
 }

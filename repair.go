@@ -12,7 +12,7 @@ import (
 )
 
 // maxRepairRounds limits how often Repair reads the document and applies fixes. A repair needs at most four rounds. The
-// rest are for fixes that do not apply because another writer has changed the document.
+// other rounds allow for fixes that do not match because another writer has changed the document.
 const maxRepairRounds = 12
 
 // Repair fixes a damaged document, so that Load and Commit work again, and returns the sorted names of the top-level

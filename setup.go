@@ -41,7 +41,7 @@ func (s *Store) Setup(ctx context.Context) error {
 	if err == nil {
 		s.warnIfShardedWithoutSeqBlock(ctx)
 	}
-	if err == nil || mongox.HasCode(err, mongox.CodeUnauthorized) { // an engine goes on to run without the privileges for Setup
+	if err == nil || mongox.HasCode(err, mongox.CodeUnauthorized) { // a flow engine runs even if it lacks the privileges for Setup
 		s.logIfNoPipelineUpdates(ctx)
 	}
 	return err

@@ -160,8 +160,9 @@ func (s *Store) Close(ctx context.Context) error {
 	return wrapDriverError("close", "", disconnect(ctx, s.client, s.cfg.OpTimeout))
 }
 
-// disconnect limits the driver's last command, which could wait forever on a dead connection. It cancels that command instead of
-// setting a deadline, with which the driver would also wait for the connections that are in use.
+// disconnect disconnects the client. The driver's last command could wait forever on a dead connection, so if ctx has
+// no deadline, disconnect cancels ctx after timeout. It does not set a deadline, because with one the driver would also
+// wait for the connections that are in use.
 func disconnect(ctx context.Context, client *mongo.Client, timeout time.Duration) error {
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		return client.Disconnect(ctx)
@@ -172,7 +173,8 @@ func disconnect(ctx context.Context, client *mongo.Client, timeout time.Duration
 	return client.Disconnect(ctx)
 }
 
-// withOpTimeout applies Config.OpTimeout to ctx, unless ctx has a deadline and the command is not retried.
+// withOpTimeout limits one command to Config.OpTimeout. If ctx has a deadline, that deadline applies instead, unless
+// the caller retries commands that time out (see mongox.Retrier).
 func (s *Store) withOpTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return s.executions.Pool().WithOpTimeout(ctx, s.cfg.OpTimeout)
 }

@@ -49,13 +49,13 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 	}
 	once := mongo.SessionFromContext(ctx) != nil
 	var afterUnknownOutcome bool
-	// The first retry need not wait, because the failed commit has waited until the winner was visible.
+	// The first retry need not wait, because the failed commit has already waited until reads could see the conflicting commit.
 	for delay := time.Duration(0); ; delay = randomRetryDelay() {
 		res, again, err := s.updateOnce(ctx, id, exe, opts, fn, afterUnknownOutcome)
 		if !again || once || ctx.Err() != nil || !wait.For(ctx, delay) {
 			return res, err
 		}
-		afterUnknownOutcome = errors.Is(err, ErrUnknownOutcome) // once it is true, every later commit's error matches too
+		afterUnknownOutcome = errors.Is(err, ErrUnknownOutcome) // stays true: updateOnce wraps later commit errors
 	}
 }
 
@@ -64,7 +64,8 @@ func (s *Store) Update(ctx context.Context, id string, exe Execution, opts Updat
 func (s *Store) updateOnce(
 	ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error, afterUnknownOutcome bool,
 ) (res CommitResult, again bool, err error) {
-	// After a commit that may have been applied, a later error alone would imply that nothing was committed.
+	// If an earlier attempt's commit may have been applied, wrap later errors in an unknownOutcomeError. The plain error
+	// would make the caller believe that nothing was committed.
 	keepUnknownOutcome := func(err error) error {
 		if err != nil && afterUnknownOutcome && !errors.Is(err, ErrUnknownOutcome) {
 			return &unknownOutcomeError{executionID: id, cause: err}

@@ -36,9 +36,10 @@ func (txn *txnAttempt) abort(ctx context.Context) {
 	}
 }
 
-// abortInBackground starts a goroutine that repeats the abort until the server answers, for up to maxTxnLifetime. The
-// caller waits for that goroutine for the timeout of one command, or for grace once ctx is done. If the caller stops
-// waiting, the session must not be reused or ended until txn.backgroundAbortDone is closed.
+// abortInBackground starts a goroutine that repeats the abort until the server answers, for up to maxTxnLifetime.
+// abortInBackground waits for that goroutine for up to the timeout of one command. Once ctx is done, it waits at most
+// for the duration grace. If it returns before the goroutine has ended, the session must not be reused or ended until
+// txn.backgroundAbortDone is closed.
 func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duration) {
 	session := txn.session
 	done := make(chan struct{})
@@ -58,7 +59,7 @@ func (txn *txnAttempt) abortInBackground(ctx context.Context, grace time.Duratio
 	}
 }
 
-// abortOnServer aborts a transaction that has failed with cause.
+// abortOnServer aborts a failed transaction. The parameter cause is the error with which it failed.
 //
 // After a network error, the driver may send the abort to a different mongos than the transaction used. That mongos answers
 // NoSuchTransaction and does not contact the shards, which would keep their locks. In that case abortOnServer kills the

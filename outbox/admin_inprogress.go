@@ -20,9 +20,9 @@ const (
 )
 
 // InProgress returns up to limit deliveries with an unexpired lease, without payloads, oldest claim first. Deliveries
-// with an unknown claim time come last. It searches the first 100 handlers, and for each handler the 1,000 deliveries
-// that become due next. Those usually include the leased ones, because a lease is shorter than most backoffs and delays.
-// complete is false if the result may lack a leased delivery.
+// with an unknown claim time usually come last. It searches the first 100 handlers, and for each handler the 1,000 deliveries
+// that become due next. Those usually include the leased ones, because a lease is shorter than most backoffs and
+// delays. The result complete is false if a leased delivery may be missing.
 func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Delivery, complete bool, err error) {
 	if limit <= 0 {
 		return nil, false, invalid("limit", "must be positive")
@@ -45,8 +45,8 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Deliv
 			}
 		}
 	}
-	// A delivery that an earlier version has claimed has no ClaimedAt. Sort it by the start of its long-running attempt, if
-	// any, or else by the end of its lease.
+	// A delivery that an earlier release of this package has claimed has no ClaimedAt. Sort it by the start of its
+	// long-running attempt, if any, or else by the end of its lease.
 	began := func(d Delivery) time.Time { return cmp.Or(d.ClaimedAt, d.RunningSince, d.Until) }
 	slices.SortFunc(leased, func(a, b Delivery) int { return cmp.Or(began(a).Compare(began(b)), cmp.Compare(a.ID, b.ID)) })
 	return leased[:min(len(leased), limit)], complete && len(leased) <= limit, nil

@@ -53,7 +53,6 @@ type appendOptions struct {
 	hasNewIDs bool // the IDs have just been generated, so plain inserts suffice, which cost less than upserts
 }
 
-// appendMessages implements Append.
 func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendOptions) error {
 	defer s.lockSession(ctx)()
 	inTxn, err := s.inTransaction(ctx)
@@ -193,9 +192,9 @@ func (s *Store) findKeyQueuesWithActiveDelivery(ctx context.Context, keyQueues [
 	return setOf(stringFieldValues(docs, "active_lane")), err
 }
 
-// readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key.
-// busy says which handlers' queues for that key seem to have an unfinished delivery. highest has at most one
-// entry: it maps the key to the highest sequence number among its stored deliveries, across all handlers.
+// readPreAppendSnapshotForOneKey is a faster readPreAppendSnapshot for events that all have the same key. The map busy
+// says which handlers' queues for that key seem to have an unfinished delivery. The map highest has at most one entry:
+// it maps the key to the highest sequence number among its stored deliveries, across all handlers.
 func (s *Store) readPreAppendSnapshotForOneKey(ctx context.Context, key string, keyQueues []string) (busy map[string]bool, highest map[string]int64, err error) {
 	docs, err := s.find(ctx, s.deliveries, kv("key", key), options.Find().SetLimit(int64(len(keyQueues))).
 		SetSort(kv("key", -1, "sequence", -1)).SetProjection(kv("handler", 1, "sequence", 1, "finished_at", 1)))
@@ -258,8 +257,8 @@ func sequenceCounterIncrementPipeline(by int64) bson.A {
 }
 
 // raiseKeyCountersAboveStoredSeqs prevents duplicate sequence numbers after a key's counter was deleted or damaged by
-// hand. If the numbers just allocated are not above the highest stored number, it allocates higher ones. It
-// updates both the stored counter and last, which holds each key's last allocated number.
+// hand. If the numbers just allocated are not above the highest stored number, it allocates higher ones. It updates
+// both the stored counter and the map last, which holds each key's last allocated number.
 func (s *Store) raiseKeyCountersAboveStoredSeqs(ctx context.Context, last, counts, highest map[string]int64) error {
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		if last[key]-counts[key] >= highest[key] {

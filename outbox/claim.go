@@ -289,7 +289,8 @@ func blockDeliveriesWithoutEvent(leased, blocked []leasedDelivery, events map[st
 }
 
 // leaseSelectedDeliveries leases the given deliveries. Those with an expired lease get a separate write, because that
-// write can block: a crashed worker may have left a transaction open that locks their documents. numLeased excludes takeovers.
+// write can block: a crashed worker may have left a transaction open that locks their documents. numLeased does not
+// count the deliveries whose lease had expired.
 func (c *claimOperation) leaseSelectedDeliveries(
 	ctx context.Context, candidates []storedDelivery, now time.Time, token string,
 ) (numLeased int64, err error) {
@@ -329,8 +330,8 @@ type leasedDelivery struct {
 }
 
 // partitionAcquiredLeases rereads the deliveries that this claim tried to lease, and returns those that it now holds.
-// The kept ones may run. The blocked ones must wait for another delivery with the same handler and key.
-// leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
+// The deliveries in kept may run. Those in blocked must wait for another delivery with the same handler and key, or for
+// an unavailable shard. leaseErr is the error from the attempt to lease; the server may have applied that write anyway.
 func (c *claimOperation) partitionAcquiredLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string, leaseErr error) (kept, blocked []leasedDelivery, err error) {
 	// Without expired leases, there was only one lease write. If that write definitely failed, nothing was leased.
 	if leaseErr != nil && !isOutcomeUnknown(leaseErr) && len(expiredLeases(candidates)) == 0 {

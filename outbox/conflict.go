@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// lastingConflictThreshold is how long a transaction conflicts before it logs a warning, and frees its worker if it has one.
+	// lastingConflictThreshold is how long a transaction may keep conflicting before a warning is logged. If the
+	// transaction occupies a worker, its work is then postponed, to free that worker.
 	lastingConflictThreshold = 2 * time.Second
 	// lastingConflictRetryDelay is how long work is postponed after a lasting conflict, so that its worker can do other work.
 	// With a shorter delay, the postponements that runner.LimitPostponements allows might not outlast the locks of an
@@ -24,7 +25,7 @@ const (
 	lastingConflictRetryDelay = 5 * time.Second
 
 	maxContendedDelay = 5 * time.Second
-	maxContendedTry   = 250 * time.Millisecond // caps a try's estimated lock time; a longer try was probably slow without a lock
+	maxContendedTry   = 250 * time.Millisecond // caps the estimate of how long a try holds its locks; a longer try was probably just slow
 )
 
 func init() {
@@ -56,8 +57,8 @@ type txnRetries struct {
 	hasWarned     bool
 }
 
-// awaitNextTry waits after a try that took the given time and failed with cause. It returns an error if the transaction
-// must not be retried.
+// awaitNextTry waits before the next try. The last try ran for the duration took, and failed with the error cause.
+// awaitNextTry returns an error if the transaction must not be retried.
 func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Duration) error {
 	delay := conflictBackoff(r.tries)
 	now := r.store.now()

@@ -113,7 +113,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	// On a first attempt, ignore the failure history. Earlier versions did not clear it in Requeue, so the failures from
+	// On a first attempt, ignore the failure history. Earlier releases did not clear it in Requeue, so the failures from
 	// before a requeue would count against the delivery again.
 	if d.attempts > 1 {
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
@@ -180,9 +180,9 @@ func (s *Store) readEventsByID(ctx context.Context, ids []string) (map[string]bs
 	return indexDocsByID(docs), err
 }
 
-// readCommittedEvents is like readEventsByID, but an event that it omits does not exist. Behind a router, a delivery can be
-// visible before the shard of its event has committed. The function rereads missing events with a linearizable read, which
-// waits for that commit. Otherwise a valid event would be reported as missing.
+// readCommittedEvents is like readEventsByID, but guarantees that an event missing from the result does not exist.
+// Behind a router, a delivery can be visible before the shard of its event has committed. The function rereads missing
+// events with a linearizable read, which waits for that commit. Otherwise a valid event would be reported as missing.
 func (s *Store) readCommittedEvents(ctx context.Context, ids []string) (map[string]bson.Raw, error) {
 	if err := s.requireTopology(ctx); err != nil {
 		return nil, err

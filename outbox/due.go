@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/scanbound"
 )
 
-// findDueHandlers returns the handlers that have a due delivery. next is the earliest due time among the remaining
-// handlers, but at most lookahead from now. The cost does not depend on the number of deliveries.
+// findDueHandlers returns the handlers that have a due delivery. The result next is the earliest due time among the
+// other handlers, or now+lookahead if that is earlier. The cost does not depend on the number of deliveries.
 func (s *Store) findDueHandlers(ctx context.Context, p *poller, handlers []string, lookahead time.Duration) (due []string, next time.Time, err error) {
 	now := s.now()
 	next = now.Add(lookahead)
@@ -72,8 +72,8 @@ func (c *claimOperation) selectDeliveriesToLease(ctx context.Context, now time.T
 	return chosen, p, scan.hideFromOtherClaims(chosen), nil
 }
 
-// scanDueDeliveries returns a page of due deliveries, sorted by due time. To save time, it first reads only
-// those due at or after from, and may miss earlier ones. If the page is not full, it reads from the start.
+// scanDueDeliveries returns a page of due deliveries, sorted by due time. To save time, it first uses the parameter from as a
+// lower bound on the due time, and so may miss earlier deliveries. If that page is not full, it reads again without the bound.
 func (c *claimOperation) scanDueDeliveries(ctx context.Context, scan *claimScanState, from, now time.Time, skip, want int) (due []storedDelivery, err error) {
 	read := func(from time.Time) {
 		when := kv("$lte", now)

@@ -38,9 +38,9 @@ func (s *Store) prefetchStoredEvents(ctx context.Context, entries []encodedMessa
 	return all, nil
 }
 
-// writeEvents stores the new events and returns the messages that still need deliveries. If a concurrent
-// transaction stores the same event, the server reports a write conflict, never a duplicate key error.
-// If known is not nil, it has every stored event among entries, so the others are inserted.
+// writeEvents stores the new events and returns the messages that still need deliveries. If a concurrent transaction
+// stores the same event, the server reports a write conflict, never a duplicate key error. If the map known is not nil,
+// it lists all events of entries that are already stored, so the others need only a plain insert.
 func (s *Store) writeEvents(ctx context.Context, entries []encodedMessage, known handlerIDsByEventID) (fresh []encodedMessage, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -123,10 +123,9 @@ func (s *Store) readStoredEventsAndRejectMismatches(ctx context.Context, entries
 	return known, nil
 }
 
-// requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different
-// type or key. A different payload is an error only with Config.StrictAppend, or if the message lists a
-// handler that the original event lacks. stored is true if the original is in the database, and false if it
-// is earlier in this Append call.
+// requireDuplicatesMatchOriginal returns an error if a message reuses the ID of an event but has a different type or key. A
+// different payload is an error only with Config.StrictAppend, or if the message lists a handler that the original event
+// lacks. The parameter stored is true if the original is in the database, and false if it is earlier in this Append call.
 func (s *Store) requireDuplicatesMatchOriginal(e encodedMessage, event bson.Raw, stored bool, handlers []string) error {
 	addressed := setOf(handlers)
 	skipped := false

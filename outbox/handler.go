@@ -23,8 +23,8 @@ const (
 
 	leaseReleaseTimeout = 4 * time.Second // limits the write that releases a delivery whose handler was canceled
 
-	// A claim that reaches its limit with at least this many deliveries shows that the bus is falling behind because of the
-	// server. If the handlers were the bottleneck, the bus would ask for fewer deliveries at a time.
+	// If a claim reaches its limit and returns at least this many deliveries, the server is the bottleneck of the bus. If
+	// the handlers were the bottleneck, the bus would ask for fewer deliveries at a time.
 	minClaimSizeOfBacklog = 100
 )
 
@@ -301,9 +301,9 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	}
 	crashes := 0
 	cause = runner.LimitPostponements(&d.postponements, cause)
-	// A postponed call is not an attempt, so take it out of both counts. Do not reset the count of earlier crashes. If this
-	// delivery crashes the process, its abandoned transaction holds the locks that postpone the next call. A reset would then
-	// keep the count from ever reaching the limit.
+	// A postponed call is not an attempt, so take it out of both counts. Do not reset the count of earlier crashes. A
+	// delivery that crashes the process can leave a transaction open, whose locks cause the next call to be postponed. If
+	// that reset the crash count, the count would never reach the limit.
 	if runner.IsPostponed(cause) {
 		d.handlerCallCount--
 		crashes = d.consecutiveCrashes - 1

@@ -51,9 +51,9 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is part of
-// the token because earlier versions of this package write only the token when they claim. A separate field would keep the
-// time of an older claim.
+// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is part
+// of the token because earlier releases of this package would not update a separate field when they claim. That field
+// would then show the time of an older claim.
 func newLeaseToken(claimedAt time.Time) string {
 	return rand.Text() + "." + strconv.FormatInt(claimedAt.UnixMilli(), 10)
 }

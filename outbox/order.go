@@ -33,7 +33,8 @@ import (
 //
 // tests/ordermodel has a model of these rules, and of those for a router. Change it together with them.
 
-// outOfTurnField is true in a delivery that was dead-lettered without a claim, so that earlier ones may have been unfinished.
+// outOfTurnField names a field that is true in a delivery that was dead-lettered without a claim. No claim has checked
+// the order for such a delivery, so earlier deliveries of its queue may still be unfinished.
 const outOfTurnField = "out_of_turn"
 
 // keyQueueName returns the name of the queue of deliveries for a handler and key, or "" if key is empty.
@@ -53,7 +54,7 @@ type keyQueueSnapshot struct {
 	pendingOrLeased      []storedDelivery // pending and processing deliveries
 	unavailable          bool             // the queue could not be read, so the other fields are empty
 
-	hasUnfinishedPredecessor bool // a further read has found one for the leased delivery; set only behind a router
+	hasUnfinishedPredecessor bool // an extra read found an unfinished delivery before the leased one; set only behind a router
 }
 
 type deliveryBlockReason int
@@ -82,9 +83,9 @@ func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliv
 	return reason
 }
 
-// hasCompetingLease reports whether another delivery with the same handler and key may be running, so that own must not
-// run. Normally only earlier deliveries count. If own is a requeued dead letter, later ones count too, because they were
-// free to start while own was dead.
+// hasCompetingLease reports whether another delivery with the same handler and key may be running, so that the caller's
+// delivery (own) must not run. Normally only earlier deliveries count. If the caller's delivery is a requeued dead
+// letter, later ones count too, because they were free to start while it was dead.
 //
 // The result is also true if the other lease belongs to a claim that is about to release it. Comparing the claim times in
 // the two tokens cannot exclude that case, because a release restores the delivery's older token.
@@ -195,9 +196,9 @@ func (s *Store) waitingToPendingUpdates(refs []deliveryRef) []mongo.WriteModel {
 // key. If the earlier one finishes just before this update, nothing would end the wait. The update therefore
 // sets suspect_since, a flag that makes the Store recheck the delivery every second.
 //
-// A requeued delivery stays pending, and filterClaimableDeliveries skips it. Behind a router, a claim reads a queue's
-// waiting deliveries before its active ones, so it would miss one that returned to waiting, and run a later one first. The
-// filter checks that, because the delivery can be requeued while this update is in flight.
+// A requeued delivery stays pending, and filterClaimableDeliveries skips it. Behind a router, a claim reads a queue's waiting
+// deliveries before its active ones, so it would miss a requeued delivery that returned to waiting, and run a later one first.
+// The update's filter excludes requeued deliveries, because the delivery can be requeued while this update is in flight.
 func (s *Store) pendingToWaitingUpdate(ref deliveryRef, now time.Time) mongo.WriteModel {
 	neverRequeued := kv("$not", kv("$gt", 0))
 	return s.updateOne(ref, kv("status", statusPending, "active_lane", kv("$exists", true), "requeues", neverRequeued), bson.A{

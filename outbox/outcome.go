@@ -29,8 +29,9 @@ import (
 // rereadDeliveries reads deliveries to learn the effect of a write that returned writeErr.
 func (s *Store) rereadDeliveries(ctx context.Context, refs []deliveryRef, writeErr error) (map[string]storedDelivery, error) {
 	from := s.deliveries
-	// A failed write may have been applied on one member only, so a local read could show what a failover undoes. A new primary's
-	// majority read could miss the lease, and the delivery would be repeated after it has expired.
+	// A failed write may have been applied on one member only, so a local read could show a change that a failover undoes.
+	// A new primary's majority read could miss the lease, and the delivery would be repeated once that lease had expired.
+	// So use a linearizable read.
 	if writeErr != nil {
 		from = s.topology.Load().deliveriesWithCurrentRead
 	}
@@ -64,8 +65,8 @@ func detachWithTimeout(ctx context.Context, d time.Duration) (context.Context, c
 	return ctx, func() { cancel(); release() }
 }
 
-// withGracePeriod returns a context that outlives ctx by the grace period, so that a canceled call can still
-// check or undo its write. Even if ctx never ends, the context ends after the longer of limit and grace.
+// withGracePeriod returns a context that outlives ctx by the grace period, so that a canceled call can still check or
+// undo its write. Even if ctx never ends, the returned context ends after max(limit, grace).
 func withGracePeriod(ctx context.Context, limit, grace time.Duration) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil {
 		return detachWithTimeout(ctx, grace)

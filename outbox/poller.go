@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/sharding"
 )
 
-// poller runs the queries with which one call polls for deliveries, and records whether their results were incomplete. It
-// is safe for concurrent use.
+// poller runs the queries with which one operation, such as a claim, polls for deliveries, and records whether their
+// results were incomplete. It is safe for concurrent use.
 type poller struct {
 	store        *Store
 	waitsForAll  bool        // fail instead of skipping a shard that does not answer

@@ -34,12 +34,12 @@ const (
 
 var errUndecidedTransaction = errors.New("a delivery waits for a transaction that a shard has not finished committing")
 
-// awaitLateCommit calls read, a query that waits for late commits. If an undecided transaction blocks read, awaitLateCommit
-// cancels it and returns errUndecidedTransaction.
+// awaitLateCommit calls the function read, which runs a query that waits for late commits. If an undecided transaction
+// blocks that query, awaitLateCommit cancels it and returns errUndecidedTransaction.
 //
-// A fixed timeout would mistake a slow server for such a transaction. So if read has not returned after the timeout,
-// awaitLateCommit calls control, the same query without the wait. Once control has succeeded, read gets the timeout again,
-// plus the time that control took.
+// A fixed timeout would mistake a slow server for such a transaction. So if the query has not returned after the
+// timeout, awaitLateCommit calls the function control, which runs the same query without waiting for late commits. Once
+// that has succeeded, the first query gets the timeout again, plus the time that the second one took.
 func awaitLateCommit(ctx context.Context, p *poller, read, control func(context.Context) error) error {
 	timeout := lateCommitWait
 	if p.waitsForAll {
@@ -85,7 +85,7 @@ func (q *routerQueries) omitAwaitingCommit(p *poller, due []storedDelivery) []st
 	return kept
 }
 
-// awaitLateEvents adds to found the events of the leased deliveries that a local read has missed.
+// awaitLateEvents reads the events of the leased deliveries that a local read has missed, and adds them to the map found.
 func (q *routerQueries) awaitLateEvents(ctx context.Context, p *poller, leased []storedDelivery, found map[string]bson.Raw) error {
 	late := slices.DeleteFunc(slices.Clone(leased), func(d storedDelivery) bool { return found[d.eventID] != nil })
 	if len(late) == 0 {
@@ -112,9 +112,9 @@ func (q *routerQueries) confirmMissingEvents(ctx context.Context, ids []string, 
 // readLeasedKeyQueues works in two steps. It first waits for any late commit of each delivery's predecessor. It then reads
 // the queues with queries that do not wait.
 //
-// The queries of the queues must not wait, because a waiting read is also blocked by an uncommitted index entry next to the
-// range that it scans. The indexes on the queue names are nearly empty, so one undecided transaction would block the reads
-// of all queues.
+// The queries of the second step must not wait, because a waiting read is also blocked by an uncommitted index entry
+// next to the range that it scans. The indexes on the queue names are nearly empty, so one undecided transaction would
+// block the reads of all queues.
 func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error) {
 	_, snapshots := newKeyQueueSnapshots(mapSlice(keyed, keyQueueNameOf))
 	if unkeyed != nil {
@@ -145,10 +145,10 @@ func (q *routerQueries) readLeasedKeyQueues(ctx context.Context, p *poller, keye
 
 // isPreviousUnfinished reports whether the delivery just before d in its queue is unfinished.
 //
-// The read waits for late commits. A key's publishers take turns only at its counter, which may be on another shard than
-// its deliveries. So event 2 can become visible while the shard of the deliveries is still committing event 1, and a plain
-// read would let event 2 run first. The read also waits for the time at which the claim found d, because a new primary's
-// majority read could otherwise miss the predecessor altogether.
+// The read waits for late commits. Only the key's counter serializes the publishers of a key, and that counter may be on another
+// shard than the key's deliveries. So event 2 can become visible while the shard of the deliveries is still committing event 1,
+// and a plain read would let event 2 run first. The read also waits until the server has reached the cluster time at which the
+// claim found d, because a new primary's majority read could otherwise miss the predecessor altogether.
 //
 // One predecessor is enough, because the claim of that predecessor has made the same check. An even earlier delivery can
 // then be unfinished only after a requeue, and fillLeasedKeyQueues finds it.
@@ -172,7 +172,7 @@ func (q *routerQueries) isPreviousUnfinished(ctx context.Context, p *poller, d s
 }
 
 // findPrevious returns the delivery just before d with the same handler and key, or nil. It skips deliveries that were
-// finished out of turn, because no claim has checked their predecessors.
+// dead-lettered without a claim (see outOfTurnField), because no claim has checked their predecessors.
 //
 // Without the hint, the query planner would also try other indexes, where it would wait for late commits of other keys.
 func (q *routerQueries) findPrevious(ctx context.Context, d storedDelivery) (bson.Raw, error) {

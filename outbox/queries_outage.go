@@ -34,8 +34,8 @@ func (q *routerQueries) duePageSize(size int) int {
 	return size
 }
 
-// omitUnavailable removes from due the deliveries whose events are on a shard that does not answer, and those whose key has
-// an earlier event that a shard is still committing. It sends no command while all shards answer.
+// omitUnavailable returns the slice due without the deliveries whose events are on a shard that does not answer, and
+// those whose key has an earlier event that a shard is still committing. It sends no command while all shards answer.
 //
 // If postpone is set and many events are unavailable, it also moves the due time of their deliveries into the future.
 // Otherwise those deliveries could fill every page, and claims would never reach the deliveries that can run.

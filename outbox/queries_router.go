@@ -85,12 +85,12 @@ func (q *routerQueries) fillActive(
 	return err
 }
 
-// fillLeasedKeyQueues is like fillKeyQueues, but its reads decide whether the leased deliveries may run. They therefore use
-// the read concern majority. A local read would show a completion that a failover can still undo, and the repeated handler
-// would then run after its successor.
+// fillLeasedKeyQueues is like fillKeyQueues, but its reads decide whether the leased deliveries may run. They therefore
+// use the read concern majority. A local read would show a completion that a failover can still undo, and the completed
+// delivery would then run again after its successor.
 //
-// A new primary's majority read can be older than the read before it. A requeued delivery that has just become pending would
-// then be missed twice, first as no longer waiting and then as not yet active. The local read in between finds it.
+// A new primary's majority read can be older than the read before it. A requeued delivery that has just become pending would then
+// be missed twice, first as no longer waiting and then as not yet active. A local read between the two majority reads finds it.
 func (q *routerQueries) fillLeasedKeyQueues(
 	ctx context.Context, leased []storedDelivery, snapshots map[string]*keyQueueSnapshot,
 ) error {

@@ -24,25 +24,25 @@ type topologyQueries interface {
 	locate(ctx context.Context, ids []string, tokens map[string]string) ([]deliveryRef, error)
 	// fillKeyQueues reads the named queues into their snapshots.
 	fillKeyQueues(ctx context.Context, names []string, snapshots map[string]*keyQueueSnapshot) error
-	// readLeasedKeyQueues returns snapshots of the queues of keyed, which a claim has just leased, one delivery per queue.
-	// If the filter unkeyed is not nil, the snapshot named "" holds the deliveries that match it. After an
-	// *unavailableError the snapshots are still valid; those that could not be read have unavailable set.
+	// readLeasedKeyQueues returns a snapshot of the queue of each delivery in keyed. A claim has just leased these
+	// deliveries, one per queue. If the filter unkeyed is not nil, the snapshot named "" holds the deliveries that match
+	// it. After an *unavailableError the snapshots are still valid; those that could not be read have unavailable set.
 	readLeasedKeyQueues(ctx context.Context, p *poller, keyed []storedDelivery, unkeyed bson.D) (map[string]*keyQueueSnapshot, error)
 	// readMaxSequenceByKey returns the highest sequence number of each key that has deliveries.
 	readMaxSequenceByKey(ctx context.Context, keys []string) (map[string]int64, error)
-	// readEarliestDue returns, for each handler, its earliest delivery that is due by until. It reads only handler and due_at.
+	// readEarliestDue returns each handler's earliest delivery with due_at <= until. It reads only the fields handler and due_at.
 	readEarliestDue(ctx context.Context, p *poller, handlers []string, until time.Time) ([]bson.Raw, error)
 	// readWaitingKeyQueues returns a sorted page of the names of queues that have a waiting delivery, starting after the given name.
 	readWaitingKeyQueues(ctx context.Context, p *poller, after string) (names []string, more bool, err error)
 
-	// duePageSize returns how many due deliveries to read for a claim that needs size of them.
+	// duePageSize returns how many due deliveries a claim should read, given the number that it needs.
 	duePageSize(size int) int
 	// omitUnavailable removes the due deliveries that cannot be claimed until a shard recovers.
 	omitUnavailable(ctx context.Context, p *poller, due []storedDelivery, postpone bool) ([]storedDelivery, error)
-	// readLeasedEvents returns the events of leased deliveries. An event that it omits does not exist, unless
-	// the error is an *unavailableError.
+	// readLeasedEvents returns the events of leased deliveries. An event that is missing from the result does not exist,
+	// unless the error is an *unavailableError.
 	readLeasedEvents(ctx context.Context, p *poller, leased []storedDelivery) (map[string]bson.Raw, error)
-	// confirmMissingEvents adds to found the events that a local read has missed.
+	// confirmMissingEvents reads the events that a local read has missed, and adds them to the map found.
 	confirmMissingEvents(ctx context.Context, ids []string, found map[string]bson.Raw) error
 }
 

@@ -98,8 +98,9 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	}
 }
 
-// notifyDuringCommit lets a handler of another process send its claim while a transaction waits for a majority. due is the earliest
-// due time of the transaction's deliveries, or zero if it has none. Call stop when the commit has returned.
+// notifyDuringCommit notifies other processes before the commit has returned, so that their handlers can send a claim
+// while the transaction waits for a majority. The parameter due is the earliest due time of the transaction's
+// deliveries, or zero if it has none. Call stop when the commit has returned.
 //
 // Behind a router it does nothing, because a claim there skips a delivery until all shards have committed its transaction.
 func (s *Store) notifyDuringCommit(due time.Time) (stop func()) {
