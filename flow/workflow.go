@@ -180,6 +180,7 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 	}
 	w.engine.nudgeLimitAfterStart(ctx, r.Ticket)
 	h := w.Handle(id)
+	h.minVersion = 1
 	if existing == nil {
 		h.createdAt = time.Now()
 	}
@@ -293,7 +294,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // Result ignores a finished run below this version, which Rerun or SignalWithStart has replaced
+	minVersion   int64     // a version that the run has reached, if a start returned this handle; otherwise 0
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at once. Otherwise it
@@ -337,7 +338,14 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	ctx = mongox.MarkRetried(ctx)
 	load := func() (*run, error) {
 		r := new(run)
-		return r, h.engine.runs.Load(ctx, h.id, r)
+		err := h.engine.runs.Load(ctx, h.id, r)
+		// Just after an election, Load can show the state from before the start: no run, or the run that the start has replaced.
+		// A deletion can look the same, so only a current read can tell.
+		if r.Version < h.minVersion && (errors.Is(err, mongostore.ErrNotFound) || err == nil && isOver(r)) {
+			r = new(run)
+			err = h.engine.leases.LoadCurrent(ctx, h.id, r)
+		}
+		return r, err
 	}
 	return h.engine.await(ctx, w, h.createdAt, earlyResultPollInterval, load, isOver)
 }

@@ -238,3 +238,29 @@ func TestInvalidStartOptionsAreRejectedBeforeAnyCommand(t *testing.T) {
 		}
 	})
 }
+
+// The new primary's commit point is from before the start, so its reads show no run, or the finished run that the start has replaced.
+func TestResultIgnoresANewPrimaryThatDoesNotShowTheStartYet(t *testing.T) {
+	t.Parallel()
+	for name, opts := range map[string]flow.StartOptions{"Start": {}, "Rerun": {Rerun: true}} {
+		t.Run(name, func(t *testing.T) {
+			withTransactions(t, func(t *testing.T, f *fixture) {
+				echo := func(_ *flow.Context, in string) (string, error) { return in, nil }
+				worker := f.engine(flow.Options{})
+				w := flow.Register(worker, "echo", echo)
+				if opts.Rerun {
+					start(f, w, "run", "old")
+					f.drain(worker)
+				}
+				frontEnd, _, stale := f.engineBeforeFailover()
+				h, err := flow.Register(frontEnd, "echo", echo).Start(f.ctx(), "run", "new", opts)
+				require.NoError(t, err)
+				f.drain(worker)
+
+				stale.FailOver()
+
+				require.Equal(t, "new", result(f, h))
+			})
+		})
+	}
+}
