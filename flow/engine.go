@@ -511,8 +511,14 @@ func (q *queue) confirmIfEnded(ctx context.Context, id string, act func() error)
 	if !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, errOtherState) {
 		return err
 	}
-	if err := q.leases.LoadCurrent(ctx, id, new(run)); err != nil {
+	if _, err := q.loadCurrent(ctx, id); err != nil {
 		return err
 	}
 	return act()
+}
+
+// loadCurrent loads a run with a read that is never stale, and that costs a majority write.
+func (q *queue) loadCurrent(ctx context.Context, id string) (*run, error) {
+	r := new(run)
+	return r, q.leases.LoadCurrent(ctx, id, r)
 }

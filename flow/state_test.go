@@ -746,3 +746,30 @@ func TestRequestAfter10000Checkpoints(t *testing.T) {
 		require.Equal(t, 10_005, r.state())
 	})
 }
+
+// The primary changes after the request is stored, and its commit point is from before the run's start.
+func TestAskIgnoresANewPrimaryThatDoesNotShowTheRunYet(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		frontEnd, proxy, stale := f.engineBeforeFailover()
+		worker := f.engine(flow.Options{})
+		start(f, flow.Register(worker, "doubler", func(c *flow.Context, _ int) (int, error) {
+			return 0, flow.Answer(c, "double", time.Hour, func(n int) int { return 2 * n })
+		}), "run", 0)
+		var hasSent atomic.Bool
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if m.Command == "update" {
+				hasSent.Store(true)
+			}
+			if m.Command == "find" && hasSent.Swap(false) {
+				_, err := worker.Drain(t.Context())
+				f.expectNoError(err)
+				stale.FailOver()
+			}
+			return stale.Serve(m)
+		})
+
+		var reply int
+		require.NoError(t, frontEnd.Ask(f.ctx(), "run", "double", 21, "key", &reply))
+		require.Equal(t, 42, reply)
+	})
+}

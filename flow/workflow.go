@@ -342,8 +342,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 		// Just after an election, Load can show the state from before the start: no run, or the run that the start has replaced.
 		// A deletion can look the same, so only a current read can tell.
 		if r.Version < h.minVersion && (errors.Is(err, mongostore.ErrNotFound) || err == nil && isOver(r)) {
-			r = new(run)
-			err = h.engine.leases.LoadCurrent(ctx, h.id, r)
+			return h.engine.loadCurrent(ctx, h.id)
 		}
 		return r, err
 	}
