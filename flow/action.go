@@ -246,6 +246,7 @@ func openSteps(actions []runlog.Action) (steps []string) {
 
 // resolveOpenActions undoes the open actions (those that have not failed, been kept or been undone) after the workflow function has
 // returned with o. If the function has succeeded, the actions that it has reached are kept. It returns the outcome with which the run ends.
+// If the function has neither failed nor been cancelled, an open action that remains blocks the run instead.
 func (c *Context) resolveOpenActions(o outcome) outcome {
 	a := c.activation
 	steps := openSteps(a.actions())

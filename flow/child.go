@@ -476,7 +476,7 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 	if err != nil {
 		return err
 	}
-	err = q.confirmIfEnded(ctx, child.ParentID, func() error { return q.deliverChildResult(ctx, &child, e.now()) })
+	err = q.deliverChildResult(ctx, &child, e.now())
 	if errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
@@ -485,11 +485,15 @@ func (e *Engine) notifyParent(ctx context.Context, event mongostore.OutboxEntry)
 
 func (q *queue) deliverChildResult(ctx context.Context, child *run, now time.Time) error {
 	var parent run
-	if err := q.runs.Load(ctx, child.ParentID, &parent); err != nil {
+	err := q.confirmIfEnded(ctx, child.ParentID, func() error {
+		err := q.runs.Load(ctx, child.ParentID, &parent)
+		if err == nil && parent.Generation != child.Parent.Generation {
+			return errOtherState
+		}
 		return err
-	}
-	if parent.Generation != child.Parent.Generation {
-		return errOtherState
+	})
+	if err != nil {
+		return err
 	}
 	if runformat.IsFinished(parent.Status) && len(parent.failedCalls()) == 0 { // Resume cannot reopen it, so even a stale read is right
 		return nil

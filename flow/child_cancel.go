@@ -85,7 +85,7 @@ func (e *Engine) cancelChild(ctx context.Context, q *queue, id string, f childCa
 		}
 		return nil
 	}
-	err := q.confirmIfEnded(ctx, id, func() error { return e.cancel(ctx, q, id, "", prepare) })
+	err := e.cancel(ctx, q, id, "", prepare)
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) { // such a child cannot execute anyway
 		return nil
 	}

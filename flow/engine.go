@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
@@ -455,7 +457,7 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 	return q, err
 }
 
-// update changes a run as mongostore.Store.Update does.
+// update changes a run as mongostore.Store.Update does. If the run seems to be absent or to have ended, update confirms that.
 func (q *queue) update(ctx context.Context, id string, change func(*run, *mongostore.Changes) error) error {
 	return q.updateInto(ctx, id, new(run), mongostore.UpdateOptions{}, change)
 }
@@ -464,15 +466,17 @@ func (q *queue) update(ctx context.Context, id string, change func(*run, *mongos
 func (q *queue) updateInto(
 	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
 ) error {
-	var before []ticket
-	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
-		before = r.Tickets
-		return r.applyExternalChange(func() error { return change(r, ch) })
+	return q.confirmIfEnded(ctx, id, func() error {
+		var before []ticket
+		res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
+			before = r.Tickets
+			return r.applyExternalChange(func() error { return change(r, ch) })
+		})
+		if !res.Deduplicated {
+			q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+		}
+		return err
 	})
-	if !res.Deduplicated {
-		q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
-	}
-	return err
 }
 
 // applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so
@@ -498,27 +502,23 @@ func ignoreErrUnchanged(err error) error {
 	return err
 }
 
-// Just after an election, Load can show a run as absent, finished or in an earlier generation, although the run is in progress. An engine
-// that believed such a read would drop a child's result, skip a cancellation, or cancel the children of a parent that continues.
+// errOtherState ends an update of a run that is not in the expected state, or is not the expected run.
+var errOtherState = fmt.Errorf("%w: it is in another state", errUnchanged)
 
-// errOtherState ends an update of a run that has finished, or is not the expected run.
-var errOtherState = fmt.Errorf("%w: it has ended or was replaced", errUnchanged)
-
-// confirmIfEnded calls act, which loads or updates the run with the given ID. If act returns ErrNotFound or errOtherState, it may have read
-// stale data. confirmIfEnded then calls LoadCurrent, which brings the primary's commit point up to date, and calls act once more.
+// confirmIfEnded calls act, which loads or updates the run with the given ID. If act returns ErrNotFound, ErrFinished or errOtherState,
+// confirmIfEnded makes a current read, which brings the primary's commit point up to date, and calls act once more.
+//
+// Just after an election, Load can show a run as absent, finished or in an earlier generation, although the run is in progress. A caller
+// that believed such a read would drop a signal or a child's result, or skip a cancellation.
 func (q *queue) confirmIfEnded(ctx context.Context, id string, act func() error) error {
 	err := act()
-	if !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, errOtherState) {
+	seemsEnded := errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, ErrFinished) || errors.Is(err, errOtherState)
+	// A second call could repeat a commit whose outcome is unknown, and in a transaction it would read the same snapshot.
+	if !seemsEnded || errors.Is(err, mongostore.ErrUnknownOutcome) || mongo.SessionFromContext(ctx) != nil {
 		return err
 	}
-	if _, err := q.loadCurrent(ctx, id); err != nil {
+	if err := q.leases.LoadCurrent(ctx, id, new(run)); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 		return err
 	}
 	return act()
-}
-
-// loadCurrent loads a run with a read that is never stale, and that costs a majority write.
-func (q *queue) loadCurrent(ctx context.Context, id string) (*run, error) {
-	r := new(run)
-	return r, q.leases.LoadCurrent(ctx, id, r)
 }

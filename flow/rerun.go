@@ -63,7 +63,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 			replaced = r.Header
 			err = e.replaceRun(ctx, r, ch, fresh)
 		case s == nil:
-			return errUnchanged
+			return errOtherState // a stale read may hide that the run has finished
 		}
 		if err == nil && s != nil {
 			s.AfterCancel = r.Cancel

@@ -215,7 +215,7 @@ func (e *Engine) loadOrReopenChild(ctx context.Context, parentRun *run, call ste
 		r.reopen(ch, e.now())
 		return q.ackAllEntries(ctx, r.ID, ch) // remove any pending event that would notify the parent of the old failure
 	}
-	err = q.confirmIfEnded(ctx, call.Child, func() error { return q.update(ctx, call.Child, reopen) })
+	err = q.update(ctx, call.Child, reopen)
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound), errors.Is(err, errOtherState):
 		return nil, nil

@@ -120,13 +120,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	sent, err := e.sendRequest(ctx, w, id, s, key)
 	r := sent
 	if err == nil && sent.mayYetAnswer(name, key) {
-		load := func() (*run, error) {
-			r, err := e.loadShared(ctx, id)
-			if errors.Is(err, mongostore.ErrNotFound) { // just after an election, Load can miss a run that has started recently
-				return e.loadCurrent(ctx, id)
-			}
-			return r, err
-		}
+		load := func() (*run, error) { return e.loadShared(ctx, id) }
 		isOver := func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) }
 		r, err = e.await(ctx, w, time.Now(), earlyReplyPollInterval, load, isOver)
 	}

@@ -180,9 +180,10 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 	}
 	w.engine.nudgeLimitAfterStart(ctx, r.Ticket)
 	h := w.Handle(id)
-	h.minVersion = 1
 	if existing == nil {
 		h.createdAt = time.Now()
+	} else {
+		h.minVersion = existing.Version
 	}
 	return h, nil
 }
@@ -294,7 +295,7 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // a version that the run has reached, if a start returned this handle; otherwise 0
+	minVersion   int64     // the version that a start has seen or written, unless Start created the run; otherwise 0
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at once. Otherwise it
@@ -338,13 +339,14 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	ctx = mongox.MarkRetried(ctx)
 	load := func() (*run, error) {
 		r := new(run)
-		err := h.engine.runs.Load(ctx, h.id, r)
-		// Just after an election, Load can show the state from before the start: no run, or the run that the start has replaced.
-		// A deletion can look the same, so only a current read can tell.
-		if r.Version < h.minVersion && (errors.Is(err, mongostore.ErrNotFound) || err == nil && isOver(r)) {
-			return h.engine.loadCurrent(ctx, h.id)
-		}
-		return r, err
+		err := h.engine.confirmIfEnded(ctx, h.id, func() error {
+			err := h.engine.runs.Load(ctx, h.id, r)
+			if err == nil && isOver(r) && r.Version < h.minVersion { // a stale read of the replaced run, or a new run after a deletion
+				return errOtherState
+			}
+			return err
+		})
+		return r, ignoreErrUnchanged(err)
 	}
 	return h.engine.await(ctx, w, h.createdAt, earlyResultPollInterval, load, isOver)
 }
@@ -480,7 +482,8 @@ func (e *Engine) loadShared(ctx context.Context, id string) (*run, error) {
 	load := stored.(*sharedLoad)
 	if !isInFlight {
 		go func() {
-			load.err = e.runs.Load(context.WithoutCancel(ctx), id, &load.run)
+			ctx := context.WithoutCancel(ctx)
+			load.err = e.confirmIfEnded(ctx, id, func() error { return e.runs.Load(ctx, id, &load.run) })
 			e.loadsByRunID.Delete(id)
 			close(load.done)
 		}()

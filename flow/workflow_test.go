@@ -264,3 +264,67 @@ func TestResultIgnoresANewPrimaryThatDoesNotShowTheStartYet(t *testing.T) {
 		})
 	}
 }
+
+// The stale reads show no run, or the finished run that the start has replaced.
+func TestCallsAfterAStartIgnoreANewPrimaryThatDoesNotShowItYet(t *testing.T) {
+	t.Parallel()
+	calls := map[string]func(f *fixture, e *flow.Engine) error{
+		"Signal":    func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "run", "go", nil, "") },
+		"Cancel":    func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "run") },
+		"Terminate": func(f *fixture, e *flow.Engine) error { return e.Terminate(f.ctx(), "run", "") },
+		"Stream": func(f *fixture, e *flow.Engine) error {
+			for item, err := range e.Stream(f.ctx(), "run", 0) {
+				var text string
+				require.NoError(f.t, errors.Join(err, item.Decode(&text)))
+				require.Equal(f.t, "new", text)
+				return nil
+			}
+			return errors.New("the stream has ended")
+		},
+	}
+	for name, call := range calls {
+		for _, opts := range []flow.StartOptions{{}, {Rerun: true}} {
+			t.Run(fmt.Sprint(name, "/Rerun=", opts.Rerun), func(t *testing.T) {
+				withTransactions(t, func(t *testing.T, f *fixture) {
+					worker := f.engine(flow.Options{})
+					w := flow.Register(worker, "emitter", func(c *flow.Context, in string) (string, error) {
+						err := flow.Do(c, "emit", func(ctx context.Context) error { return flow.Emit(ctx, in) })
+						if err != nil || in == "old" {
+							return in, err
+						}
+						return in, flow.Sleep(c, "nap", time.Hour)
+					})
+					if opts.Rerun {
+						start(f, w, "run", "old")
+						f.drain(worker)
+					}
+					frontEnd, _, stale := f.engineBeforeFailover()
+					_, err := w.Start(f.ctx(), "run", "new", opts)
+					require.NoError(t, err)
+					f.drain(worker)
+
+					stale.FailOver()
+
+					require.NoError(t, call(f, frontEnd))
+				})
+			})
+		}
+	}
+}
+
+func TestRerunReplacesARunThatANewPrimaryDoesNotShowAsFinishedYet(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		echo := func(_ *flow.Context, in string) (string, error) { return in, nil }
+		worker := f.engine(flow.Options{})
+		start(f, flow.Register(worker, "echo", echo), "run", "old")
+		frontEnd, _, stale := f.engineBeforeFailover()
+		f.drain(worker)
+
+		stale.FailOver()
+		h, err := flow.Register(frontEnd, "echo", echo).Start(f.ctx(), "run", "new", flow.StartOptions{Rerun: true})
+
+		require.NoError(t, err)
+		f.drain(worker)
+		require.Equal(t, "new", result(f, h))
+	})
+}

@@ -92,7 +92,13 @@ func (s *Streams) Follow(ctx context.Context, id string, after int64, yield func
 // load reads the run. The first time that the run has a log, load also calls seek to find where the reader starts.
 func (r *logReader) load(ctx context.Context) error {
 	var stored storedRun
-	if err := r.Store.runs.Load(ctx, r.id, &stored); err != nil {
+	err := r.Store.runs.Load(ctx, r.id, &stored)
+	// Just after an election, Load can show no run, or the finished run that a rerun has replaced. Either would end the stream.
+	mayBeReplaced := r.version == 0 && runformat.IsFinished(stored.Status) || stored.Version < r.version
+	if errors.Is(err, mongostore.ErrNotFound) || err == nil && mayBeReplaced {
+		err = r.Store.support.LoadCurrent(ctx, r.id, &stored)
+	}
+	if err != nil {
 		return err
 	}
 	if r.isPositioned && stored.Stream.Origin != r.log.Generation {
