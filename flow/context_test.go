@@ -499,7 +499,7 @@ func TestDeferredCompensationDoesNotRunAfterPanic(t *testing.T) {
 		run := start(f, order, "order-1", "parcel-1")
 		f.drain(e)
 		f.requireStatus(e, "order-1", "RETRYING")
-		require.Regexp(t, `^panic at replay_panics_test\.go:\d+`, f.describe(e, "order-1").Summary.Outcome)
+		require.Regexp(t, `^panic at context_test\.go:\d+`, f.describe(e, "order-1").Summary.Outcome)
 
 		parcels = map[string]bool{}
 		f.clock.RunUntilIdle(t, e)
