@@ -43,10 +43,14 @@ func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFil
 //     which ignores paused_at, would deliver the execution's entries.
 func (r *Rules) rescheduleStages(now float64) bson.A {
 	const revokedUntil = "$revoked_until"
-	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"), bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
+	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"),
+		bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
 	endless := mergeObjects(subdocumentIfPresentExpr("$lease"), op("until", PausedDueAt))
 	return bson.A{
-		op("$set", bson.D{e("lease", cond(and(isTimeExpr(revokedUntil), compare(revokedUntil, "$gt", now)), waiting, ifNull("$lease", removeField))), e("revoked_until", removeField)}),
+		op("$set", bson.D{
+			e("lease", cond(and(isTimeExpr(revokedUntil), compare(revokedUntil, "$gt", now)), waiting, ifNull("$lease", removeField))),
+			e("revoked_until", removeField),
+		}),
 		setLeaseStage(cond(and(isPausedExpr, hasNoHolderExpr), endless, ifNull("$lease", removeField))),
 		r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage,
 	}
@@ -125,7 +129,8 @@ func (r *Rules) RetryNow(now float64) (conditions bson.D, update bson.A) {
 	})
 	isLate := compare("$due_at", "$gt", op("$add", bson.A{op("$max", bson.A{"$$next", now}), longLeaseThresholdSeconds}))
 	isDelayed := letExpr("next", r.nextDeliveryTimeExpr(now), and(compare("$$next", "$ne", nil), or(compare(backoffEnd, "$gt", now), isLate)))
-	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))}, slices.Concat(bson.A{op("$unset", "lease.revoked_until")}, endBackoffStages(now), r.rescheduleStages(now))
+	return bson.D{notPausedFilter, e("$expr", and(not(leaseIsHeldExpr(now)), isDelayed))},
+		slices.Concat(bson.A{op("$unset", "lease.revoked_until")}, endBackoffStages(now), r.rescheduleStages(now))
 }
 
 // endBackoffStages returns the stages that end the backoffs of events and timers, and keep their attempt counts.
@@ -169,7 +174,12 @@ func (r *Rules) Interrupt(now float64, cause string) (conditions bson.D, update 
 	orNow := func(path string) bson.D { return op("$min", bson.A{timeOrNullExpr(path), now}) }
 	stages := bson.A{
 		r.stageToStoreNextEntryIDInLease(),
-		op("$set", bson.D{e("lease.cause", literal(cause)), e("lease.since", orNow("$lease.since")), e("lease.stuck", orNow("$lease.stuck")), e("lease.revoked_until", "$lease.until")}),
+		op("$set", bson.D{
+			e("lease.cause", literal(cause)),
+			e("lease.since", orNow("$lease.since")),
+			e("lease.stuck", orNow("$lease.stuck")),
+			e("lease.revoked_until", "$lease.until"),
+		}),
 		removeHolderStage,
 	}
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, append(stages, r.rescheduleStages(now)...)
@@ -180,4 +190,6 @@ func CompactInterrupt(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{e("$expr", leaseIsHeldExpr(now))}, bson.A{removeHolderStage}
 }
 
-var removeHolderStage = op("$unset", bson.A{"lease.token", "lease.claimed_at", "lease.queued", "lease.due", "lease.deaths", handlerRunningSinceField, ackedTimersField})
+var removeHolderStage = op("$unset", bson.A{
+	"lease.token", "lease.claimed_at", "lease.queued", "lease.due", "lease.deaths", handlerRunningSinceField, ackedTimersField,
+})
