@@ -43,6 +43,10 @@ func (e *Engine) Resume(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+	return e.confirmIfEnded(ctx, id, func() error { return e.resume(ctx, id) })
+}
+
+func (e *Engine) resume(ctx context.Context, id string) error {
 	r, stored, err := e.inspect(ctx, id)
 	if err != nil {
 		return err

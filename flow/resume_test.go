@@ -228,3 +228,20 @@ func TestResumeDuringAnAttemptEndsOnlyOneBackoff(t *testing.T) {
 		require.Equal(t, 2, attempts)
 	})
 }
+
+func TestResumeReopensARunThatANewPrimaryDoesNotShowAsFailedYet(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		worker := f.engine(flow.Options{})
+		start(f, flow.Register(worker, "failing", func(c *flow.Context, _ int) (int, error) {
+			return 0, flow.Do(c, "charge", func(context.Context) error { return mongostore.Permanent(errors.New("declined")) })
+		}), "run", 0)
+		operator, _, stale := f.engineBeforeFailover()
+		f.drain(worker)
+		f.requireStatus(worker, "run", "FAILED")
+
+		stale.FailOver()
+
+		require.NoError(t, operator.Resume(f.ctx(), "run"))
+		f.requireStatus(worker, "run", "RUNNING")
+	})
+}

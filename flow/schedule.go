@@ -667,7 +667,7 @@ func (e *Engine) RestartSchedule(ctx context.Context, name string) error {
 		case r.DefinitionID != id || !isSchedule || r.Status == runformat.Done:
 			return fmt.Errorf("%w: %q is a run of workflow %q, and no schedule", mongostore.ErrNotFound, id, r.DefinitionID)
 		case !runformat.IsFinished(r.Status):
-			return errUnchanged
+			return errOtherState // a stale read may hide that the schedule has stopped
 		}
 		planned, since, err := e.readPlannedTime(ctx, r, last)
 		if err != nil {

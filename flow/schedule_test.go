@@ -1349,3 +1349,22 @@ func TestSerialCatchUpIsCancelledWhileItWaits(t *testing.T) {
 		f.requireStatus(p.Engine, hourlyReports(1)[0], "WAITING")
 	})
 }
+
+func TestRestartScheduleRestartsOneThatANewPrimaryDoesNotShowAsStoppedYet(t *testing.T) {
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		worker := f.engine(flow.Options{})
+		w := flow.Register(worker, "report", func(*flow.Context, time.Time) (int, error) { return 0, nil })
+		w.Schedule("hourly", func(after time.Time) time.Time { return after.Truncate(time.Hour).Add(time.Hour) }, func(at time.Time) time.Time {
+			return at
+		})
+		f.drain(worker)
+		operator, _, stale := f.engineBeforeFailover()
+		require.NoError(t, worker.Terminate(f.ctx(), "schedule hourly", ""))
+
+		stale.FailOver()
+
+		require.NoError(t, operator.RestartSchedule(f.ctx(), "hourly"))
+		f.drain(worker)
+		f.requireStatus(worker, "schedule hourly", "WAITING")
+	})
+}
