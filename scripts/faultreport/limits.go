@@ -27,7 +27,7 @@ var limitsCounts = []flowCount{
 }
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
-	"The test allows two documented exceptions. A step that continues after its worker has lost the lock on the run may exceed a " +
+	"The test allows two documented exceptions. A step that continues after its worker has lost the lease on the run may exceed a " +
 	"concurrency limit; the test saw %s. A step that is repeated after an interruption may exceed a rate limit; the test saw %s.\n\n" +
 	"The test also executed %s under limits that are each stored in many documents, and the findings above cover these too. " +
 	"The engines created at least %s to track these runs, and %s remained at the end."

@@ -15,7 +15,7 @@ func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
 		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. The test allows two documented exceptions. " +
-		"A step that continues after its worker has lost the lock on the run may exceed a concurrency limit; the test saw 12 of these. " +
+		"A step that continues after its worker has lost the lease on the run may exceed a concurrency limit; the test saw 12 of these. " +
 		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these. " +
 		"The test also executed 800 runs under limits that are each stored in many documents, and the findings above cover these too. " +
 		"The engines created at least 950 temporary documents to track these runs, and 0 of those documents remained at the end."

@@ -1,10 +1,11 @@
-// Faultreport generates the results in docs/reliability.md, the headlines in the README and the table of injected bugs
-// in tests/README.md, from the reports of the fault suite.
+// Faultreport generates the results in docs/fault-tests.md, the summary and the count of injected bugs in docs/reliability.md,
+// and the headlines in the README, from the reports of the fault suite.
 //
-//	go run ./scripts/faultreport [-page docs/reliability.md] [-readme README.md] [-tests tests/README.md] FILE...
+//	go run ./scripts/faultreport [-results docs/fault-tests.md] [-summary docs/reliability.md] [-readme README.md] FILE...
 //
 // Each FILE has one JSON record per line, from any number of runs. A block changes only if there are records
-// for it, and a mutant without a record keeps its row.
+// for it. If only some of the injected bugs have a record, faultreport keeps their published count, writes the
+// other blocks, and fails.
 package main
 
 import (
@@ -20,13 +21,13 @@ import (
 const lineWidth = 140
 
 // pages has the paths of the files with generated blocks.
-type pages struct{ reliability, readme, tests string }
+type pages struct{ results, summary, readme string }
 
 func main() {
 	var out pages
-	flag.StringVar(&out.reliability, "page", "docs/reliability.md", "the `file` for the summary and the results")
+	flag.StringVar(&out.results, "results", "docs/fault-tests.md", "the `file` for the results of each test")
+	flag.StringVar(&out.summary, "summary", "docs/reliability.md", "the `file` for the summary and the count of injected bugs")
 	flag.StringVar(&out.readme, "readme", "README.md", "the `file` for the headlines")
-	flag.StringVar(&out.tests, "tests", "tests/README.md", "the `file` for the table of injected bugs")
 	flag.Parse()
 	if flag.NArg() == 0 {
 		flag.Usage()
@@ -57,31 +58,31 @@ func run(files []string, out pages) error {
 func (r *report) write(out pages) error {
 	var errs []error
 	if len(r.sharded) > 0 {
-		errs = append(errs, markdown.WriteBlock(out.reliability, "sharded", r.shardedTable()))
+		errs = append(errs, markdown.WriteBlock(out.results, "sharded", r.shardedTable()))
 	}
 	if len(r.flows) > 0 {
 		errs = append(errs,
-			markdown.WriteBlock(out.reliability, "flow", r.flowResults()),
+			markdown.WriteBlock(out.results, "flow", r.flowResults()),
 			markdown.WriteBlock(out.readme, "flow-headline", markdown.Wrap(r.flowHeadline(), lineWidth)+"\n"),
 		)
 	}
 	if len(r.limits) > 0 {
-		errs = append(errs, markdown.WriteBlock(out.reliability, "limits", r.limitsResults()))
+		errs = append(errs, markdown.WriteBlock(out.results, "limits", r.limitsResults()))
 	}
 	if r.hosts != nil {
 		errs = append(errs,
-			markdown.WriteBlock(out.reliability, "hosts", r.hosts.results()),
+			markdown.WriteBlock(out.results, "hosts", r.hosts.results()),
 			markdown.WriteBlock(out.readme, "hosts-headline", markdown.Wrap(r.hosts.headline(), lineWidth)+"\n"),
 		)
 	}
-	if len(r.mutants) > 0 || len(r.faults) > 0 { // the summary counts the rows that are kept
-		errs = append(errs, r.writeMutants(out))
+	if len(r.caught) > 0 {
+		errs = append(errs, r.writeMutantCount(out.summary))
 	}
 	if len(r.faults) > 0 {
 		errs = append(errs,
-			markdown.WriteBlock(out.reliability, "summary", r.summary()),
-			markdown.WriteBlock(out.reliability, "faults", r.faultTable()),
-			markdown.WriteBlock(out.reliability, "histories", r.historyTable()),
+			markdown.WriteBlock(out.summary, "summary", r.summary()),
+			markdown.WriteBlock(out.results, "faults", r.faultTable()),
+			markdown.WriteBlock(out.results, "histories", r.historyTable()),
 			markdown.WriteBlock(out.readme, "reliability", markdown.Wrap(r.headline(), lineWidth)+"\n"),
 		)
 	}

@@ -2,6 +2,10 @@ package main
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -9,24 +13,52 @@ import (
 	"github.com/execstore/mongostore/tests/mutation"
 )
 
-func TestMutantsWithoutRecordsKeepTheirRows(t *testing.T) {
-	t.Parallel()
-	line := func(name, test string, caught bool) string {
-		return fmt.Sprintf(`{"mutant":%q,"test":%q,"caught":%t,"seconds":1.5}`+"\n", name, test, caught)
+func mutantLine(rule string, caught bool) string {
+	return fmt.Sprintf(`{"mutant":%q,"test":"TestA","caught":%t,"seconds":1.5}`+"\n", rule, caught)
+}
+
+// caughtLines returns a record for each injected bug, which says that the bug was caught.
+func caughtLines() []string {
+	var lines []string
+	for _, edit := range mutation.Edits {
+		line := mutantLine(edit.Rule, true)
+		if !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
 	}
-	kept, missed, rerun := mutation.Edits[0].Rule, mutation.Edits[2].Rule, mutation.Edits[len(mutation.Edits)-1].Rule
+	return lines
+}
+
+func TestMutantCountCoversTheBugsInTheCode(t *testing.T) {
+	t.Parallel()
+	lines := caughtLines()
+	want := fmt.Sprintf("<!-- mutants:begin -->\nThe tests caught %d of %d injected bugs.\n<!-- mutants:end -->", len(lines), len(lines))
 	generate := newPage(t)
-	generate(sampleRecords + line(kept, "TestA/b", true) + line(missed, "TestB", false) + line(rerun, "TestC", false) + line("removed", "TestD", true))
+	require.Contains(t, generate(strings.Join(lines, "")+lines[0]+mutantLine("removed", false)), want)
+	require.Contains(t, generate(sampleRecords), want, "a run without mutants keeps the count")
+}
 
-	text := generate(line(rerun, "TestE", true))
-	require.Contains(t, text, "| "+kept+" | `TestA/b` |\n")
-	require.Contains(t, text, "| "+missed+" | **not caught** |\n")
-	require.Contains(t, text, "| "+rerun+" | `TestE` |\n")
-	require.NotContains(t, text, "removed")
-	require.Contains(t, text, "The tests caught 2 of 3 injected bugs.")
-	require.Contains(t, text, "| server kills |")
+func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
+	t.Parallel()
+	lines := caughtLines()
+	all := strings.Join(lines, "")
+	missed := mutantLine(mutation.Edits[0].Rule, false)
+	for _, records := range []string{missed + all, all + missed} {
+		require.Contains(t, newPage(t)(records), fmt.Sprintf("caught %d of %d injected bugs", len(lines)-1, len(lines)))
+	}
+}
 
-	text = generate(`{"fault":"kill","kind":"server-kill","injected":1}`)
-	require.Contains(t, text, "| "+rerun+" | `TestE` |\n")
-	require.Contains(t, text, "The tests caught 2 of 3 injected bugs.")
+func TestPartialRunPublishesNoMutantCount(t *testing.T) {
+	t.Parallel()
+	const published = "<!-- mutants:begin -->\nThe tests caught 2 of 3 injected bugs.\n<!-- mutants:end -->\n"
+	page := filepath.Join(t.TempDir(), "page.md")
+	require.NoError(t, os.WriteFile(page, []byte(published), 0o600))
+	lines := caughtLines()
+	for _, partial := range [][]string{lines[:1], lines[1:]} {
+		err := parseReport(t, strings.Join(partial, "")).write(pages{summary: page})
+		require.ErrorContains(t, err, "has no record")
+		text, err := os.ReadFile(page)
+		require.NoError(t, err)
+		require.Equal(t, published, string(text))
+	}
 }

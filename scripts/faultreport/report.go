@@ -68,8 +68,7 @@ type record struct {
 	Deliveries   int64 `json:"deliveries"`
 	Failed       bool  `json:"failed"`
 
-	Test   string `json:"test"`
-	Caught bool   `json:"caught"`
+	Caught bool `json:"caught"`
 }
 
 // plus returns r with the counters of other added.
@@ -104,7 +103,7 @@ type report struct {
 	kinds             []faultKind           // the rows of the tables
 	sharded           map[string]*report    // by MongoDB version; these records count nowhere else
 	faults, histories map[string]record     // sums by fault kind
-	mutants           map[string]record     // the worst result of each mutant
+	caught            map[string]bool       // by mutant; false if any run missed it
 	flows             map[string]flowRecord // the last record of each topology
 	limits            map[string]string     // the paragraph for the last record of each topology
 	hosts             *hostsRecord          // the last record, or nil
@@ -115,7 +114,7 @@ type report struct {
 func newReport() *report {
 	return &report{
 		kinds: faultKinds, sharded: map[string]*report{}, flows: map[string]flowRecord{}, limits: map[string]string{},
-		faults: map[string]record{}, histories: map[string]record{}, mutants: map[string]record{}, durations: map[string]bool{},
+		faults: map[string]record{}, histories: map[string]record{}, caught: map[string]bool{}, durations: map[string]bool{},
 	}
 }
 
@@ -148,9 +147,9 @@ func (r *report) addLine(line []byte) error {
 	case rec.Hosts > 0:
 		return r.addHosts(line)
 	case rec.Mutant != "":
-		worst, seen := r.mutants[rec.Mutant]
-		if !seen || worst.Caught {
-			r.mutants[rec.Mutant] = rec
+		wasCaught, seen := r.caught[rec.Mutant]
+		if !seen || wasCaught {
+			r.caught[rec.Mutant] = rec.Caught
 		}
 	case rec.ProcessKills > 0:
 		r.kills.ProcessKills += rec.ProcessKills

@@ -18,8 +18,6 @@ const sampleRecords = `{"fault":"kill","kind":"server-kill","duration":"10s","in
 {"fault":"pool","kind":"small-pool","duration":"1m0s","injected":7865,"acknowledged":100,"wrong":4}
 {"history":"kill","kind":"server-kill","loads":10,"commits":20,"open":1,"stale":2}
 {"history":"another kill","kind":"server-kill","loads":5,"commits":1,"unwritten":3,"violations":4}
-{"mutant":"w:1","test":"TestA","caught":true,"seconds":2}
-{"mutant":"w:1","test":"TestA","caught":true,"seconds":12.34}
 `
 
 func parseReport(t *testing.T, records string) *report {
@@ -40,10 +38,9 @@ func TestRecordsAreSummedByKind(t *testing.T) {
 	require.Contains(t, table, "`DURATION=10s` and `DURATION=1m0s`")
 	require.NotContains(t, table, "full disks", "this kind has no records")
 	require.Contains(t, r.historyTable(), "| server kills | 15 | 2 | 3 | 21 | 1 | 4 |\n")
-	require.Contains(t, r.mutantTable(), "| w:1 | `TestA` |\n")
 	require.Equal(t, "The store and the outbox were tested under injected server crashes, failovers, lost replies and other faults: "+
 		"3 of 2,617 acknowledged operations were lost or applied twice, and **other checks failed**. "+
-		"Linearizability checks of 36 loads and commits found 4 violations. The tests caught 1 of 1 injected bugs. ",
+		"Linearizability checks of 36 loads and commits found 4 violations. ",
 		strings.ReplaceAll(r.summary(), "\n", " "))
 }
 
@@ -111,45 +108,38 @@ func TestProcessKillsAreReportedSeparately(t *testing.T) {
 	require.Contains(t, parseReport(t, `{"process_kills":1,"failed":true}`+"\n"+kills).processKills(), "**a test failed**")
 }
 
-func TestMutantMissedInOneRunIsReportedAsMissed(t *testing.T) {
-	t.Parallel()
-	missed := `{"mutant":"w:1","test":"TestA","seconds":60}` + "\n"
-	for _, records := range []string{missed + sampleRecords, sampleRecords + missed} {
-		r := parseReport(t, records)
-		require.Contains(t, r.mutantTable(), "| w:1 | **not caught** |\n")
-		require.Contains(t, strings.ReplaceAll(r.summary(), "\n", " "), "caught 0 of 1 injected bugs")
-	}
-}
-
 func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	records, page, readme := filepath.Join(dir, "faults.jsonl"), filepath.Join(dir, "page.md"), filepath.Join(dir, "README.md")
-	require.NoError(t, os.WriteFile(records, []byte(sampleRecords), 0o600))
-	pageText := "before\n"
-	for _, name := range []string{"summary", "faults", "histories"} {
-		pageText += "<!-- " + name + ":begin -->\nSTALE\n<!-- " + name + ":end -->\nbetween\n"
+	write := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		return path
 	}
-	require.NoError(t, os.WriteFile(page, []byte(pageText), 0o600))
-	out := pages{reliability: page, readme: readme, tests: filepath.Join(dir, "tests.md")}
-	require.NoError(t, os.WriteFile(out.tests, []byte("<!-- mutants:begin -->\nSTALE\n<!-- mutants:end -->\n"), 0o600))
-	require.NoError(t, os.WriteFile(readme, []byte("nothing"), 0o600))
-	require.ErrorContains(t, run([]string{records}, out), "no markers for reliability")
-	require.NoError(t, os.WriteFile(readme, []byte("a\n<!-- reliability:begin -->\n<!-- reliability:end -->\nb\n"), 0o600))
-	require.NoError(t, run([]string{records}, out))
-	require.NoError(t, run([]string{records}, out), "a second run must be a no-op")
+	read := func(path string) string {
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		return string(text)
+	}
+	staleBlock := func(name string) string {
+		return "<!-- " + name + ":begin -->\nSTALE\n<!-- " + name + ":end -->\nbetween\n"
+	}
+	records := []string{write("faults.jsonl", sampleRecords+strings.Join(caughtLines(), ""))}
+	out := pages{
+		results: write("fault-tests.md", staleBlock("faults")+staleBlock("histories")),
+		summary: write("reliability.md", staleBlock("summary")+staleBlock("mutants")),
+		readme:  write("README.md", "nothing"),
+	}
+	require.ErrorContains(t, run(records, out), "no markers for reliability")
+	write("README.md", "a\n<!-- reliability:begin -->\n<!-- reliability:end -->\nb\n")
+	require.NoError(t, run(records, out))
+	require.NoError(t, run(records, out), "a second run must be a no-op")
 
-	text, err := os.ReadFile(page)
-	require.NoError(t, err)
-	require.Equal(t, 3, strings.Count(string(text), "between\n"))
-	require.NotContains(t, string(text), "STALE")
-	text, err = os.ReadFile(readme)
-	require.NoError(t, err)
-	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe store and the outbox [^.]*\.\n<!-- reliability:end -->\nb\n$`, string(text))
-	text, err = os.ReadFile(out.tests)
-	require.NoError(t, err)
-	require.Equal(t, "<!-- mutants:begin -->\n| injected bug | caught by |\n| --- | --- |\n| w:1 | `TestA` |\n<!-- mutants:end -->\n",
-		string(text))
+	for _, page := range []string{out.results, out.summary} {
+		require.Equal(t, 2, strings.Count(read(page), "between\n"))
+		require.NotContains(t, read(page), "STALE")
+	}
+	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe store and the outbox [^.]*\.\n<!-- reliability:end -->\nb\n$`, read(out.readme))
 }
 
 func TestReadRejectsInvalidRecords(t *testing.T) {

@@ -62,7 +62,7 @@ func newPage(t *testing.T) (generate func(records string) string) {
 	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))
 	return func(records string) string {
 		require.NoError(t, os.WriteFile(file, []byte(records), 0o600))
-		require.NoError(t, run([]string{file}, pages{reliability: page, readme: page, tests: page}))
+		require.NoError(t, run([]string{file}, pages{results: page, summary: page, readme: page}))
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
 		return string(text)

@@ -31,7 +31,7 @@ func (r *report) headline() string {
 	return text + "."
 }
 
-// summary returns the opening paragraph of the page, which starts with the headline.
+// summary returns the opening paragraph of docs/reliability.md, which starts with the headline.
 func (r *report) summary() string {
 	text := r.headline()
 	if r.kills.ProcessKills > 0 {
@@ -40,11 +40,7 @@ func (r *report) summary() string {
 	if len(r.histories) > 0 {
 		text += " " + r.historyChecks()
 	}
-	text = markdown.Wrap(text, lineWidth) + "\n"
-	if len(r.mutants) > 0 {
-		text += r.mutantSummary() + "\n" // on its own line, because writeMutants replaces it without wrapping the paragraph
-	}
-	return text
+	return markdown.Wrap(text, lineWidth) + "\n"
 }
 
 // processKills returns one sentence about the tests that kill relay and bus processes.

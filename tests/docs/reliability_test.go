@@ -7,16 +7,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/tests/mutation"
 )
 
-// The summary in docs/reliability.md must match the tables of faults and injected bugs, and start with the README's headline.
+// The summary in docs/reliability.md must match the table of faults in docs/fault-tests.md, and start with the README's headline.
 func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	t.Parallel()
-	page := read(t, "docs/reliability.md")
-	summary := strings.Join(strings.Fields(generatedBlock(t, page, "summary")), " ")
-	rules := strings.Count(generatedBlock(t, read(t, "tests/README.md"), "mutants"), "\n| ") - 1 // minus the separator row
-	require.Contains(t, summary, fmt.Sprintf("The tests caught %d of %d injected bugs.", rules, rules))
-	total := regexp.MustCompile(`\| total \|  \| ([\d,]+) \|`).FindStringSubmatch(generatedBlock(t, page, "faults"))
+	summary := strings.Join(strings.Fields(generatedBlock(t, read(t, "docs/reliability.md"), "summary")), " ")
+	faults := generatedBlock(t, read(t, "docs/fault-tests.md"), "faults")
+	total := regexp.MustCompile(`\| total \|  \| ([\d,]+) \|`).FindStringSubmatch(faults)
 	require.NotNil(t, total, "the table of faults has no total")
 	require.Contains(t, summary, " of "+total[1]+" acknowledged operations ")
 	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "reliability")), " ")
@@ -24,10 +24,20 @@ func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
 }
 
+func TestPublishedCountOfInjectedBugsMatchesTheCode(t *testing.T) {
+	t.Parallel()
+	rules := map[string]bool{} // a bug can have several edits
+	for _, edit := range mutation.Edits {
+		rules[edit.Rule] = true
+	}
+	want := fmt.Sprintf("The tests caught %d of %d injected bugs.\n", len(rules), len(rules))
+	require.Equal(t, want, generatedBlock(t, read(t, "docs/reliability.md"), "mutants"), "run make test/mutants reliability")
+}
+
 func TestWorkflowHeadlineMatchesResults(t *testing.T) {
 	t.Parallel()
 	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "flow-headline")), " ")
-	results := generatedBlock(t, read(t, "docs/reliability.md"), "flow")
+	results := generatedBlock(t, read(t, "docs/fault-tests.md"), "flow")
 	for _, noun := range []string{"runs", "worker kills", "lost replies"} {
 		count := regexp.MustCompile(` [\d,]+ ` + noun).FindString(headline)
 		require.NotEmpty(t, count, "the README says: %s", headline)

@@ -36,7 +36,7 @@ const (
 )
 
 // TestAcrossHosts runs an application with default settings on seven hosts, and injects faults that no proxy can imitate.
-// See tests/README.md#the-hosts-scenario.
+// docs/fault-tests.md#across-hosts describes the scenario, and tests/README.md#the-hosts-scenario says how to run it.
 func TestAcrossHosts(t *testing.T) {
 	if uri := os.Getenv(envHostsURI); uri != "" {
 		if worker, err := strconv.Atoi(os.Getenv(envHostsWorker)); err == nil {

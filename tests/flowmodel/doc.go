@@ -1,26 +1,61 @@
-// Package flowmodel is a seeded model test of package flow, through its public API.
+// Package flowmodel has seeded model tests of package flow, which use its public API on a replica set.
 //
 // A scenario generates random workflows, and applies random operations to their runs, to three engines and to a fake
 // clock. Only one engine is active at a time. An engine can stall, which stops all its steps and commands until a
 // later operation releases it, so that no verdict depends on the machine's speed.
 //
-// TestModelWithLimits adds tickets to the runs and steps. It checks that the overlap and the starts, measured inside them, keep
-// to the quotas, that no function is called without its run's slot, and that no holder remains. Half of its scenarios give the
-// tickets random costs, some above the whole rate. No period may then exceed its rate by a whole ticket's cost, and every run must
-// still finish. TestModelWithSplitLimits does the same with split limits. TestModelWithBursts has many more tickets, and no faults.
+// # Workflows
+//
+// TestModel generates workflows of steps, transactions, waits, branches, children and ContinueAsNew. It signals, cancels, terminates,
+// deletes, resumes, pauses, interrupts and expires runs. It also stalls and stops engines, and deploys code that adds or removes calls.
+// It checks that:
+//
+//   - each transaction is applied once, and no engine repeats a step whose checkpoint it could have read
+//   - each stored charge is kept or refunded, unless the run was terminated or a call that a deploy added has failed
+//   - no run waits for something that has happened, and a late signal never wins
+//   - a step that no engine can have begun is not executed after Cancel, unless a deploy has changed the calls;
+//     see docs/without-strict.md#cancellation-after-a-deploy
+//
+// TestModelWithLimits adds tickets to most runs and steps, and changes tickets and quotas. It checks that the overlap and the starts,
+// measured inside the runs and steps, keep to the quotas, that no function is called without its run's slot, and that no holder remains.
+// Half of its scenarios give the tickets random costs, some above the whole rate. No period may then exceed its rate by a whole ticket's
+// cost, and every run must still finish. TestModelWithSplitLimits does the same with split limits. TestModelWithBursts has many more
+// tickets and no faults, and checks that small tickets do not overtake a large one.
 //
 // TestTreeModel and TestScheduleModel share those engines, and can also stall them before any write. The first has attached
 // children, Select, Map, streams, delays, timeouts, interruptible steps, reruns, Version and CheckReplay. The second has the
 // options of ScheduleWith. TestDeletionModel reuses IDs, and deletes finished runs at random.
 //
-// TestActionModel has 50 runs in each scenario, and gives each run an unrelated function at each deploy. It kills and stalls
-// engines, and compares the runs with the ledger of a fake idempotent service. TestRepairModel also rewinds those runs, and
-// resolves their steps.
+// The model of editable schedules is in flow/cron/model_test.go. It predicts every run from edits, deletions, cancellations, pauses,
+// outages and changes to daylight saving time, also under CrashAfterEachWrite.
+//
+// # Actions and repairs
+//
+// TestActionModel has 8 scenarios of 50 runs by default, and gives each run an unrelated function at each deploy. It cancels runs, and
+// kills or stalls engines at writes and inside the do and undo functions. The actions call a fake idempotent service, which fails,
+// rejects requests and loses replies. Using the ledger of that service, the test checks that:
+//
+//   - each effect is either kept or undone once, newest first, with its stored input and its real result, and Describe agrees
+//   - no lease holder calls the function after an undo, repeats a call after its checkpoint, or records an action after Cancel
+//   - every run finishes, although a run that an open action blocks does so only after Cancel
+//
+// TestRepairModel has 4 such scenarios by default. It also rewinds the runs, with random exceptions, and resolves their steps, even
+// while a former lease holder is stalled. Half of its runs have steps instead of actions, and half of its scenarios have no deploys. It
+// also checks that:
+//
+//   - a rewind drops exactly the steps and children in its preview, and no signal except its target
+//   - no lease holder attempts a kept or resolved step, or uses an idempotency key from before a rewind
+//   - a refused or repeated repair changes no document
+//
+// # Strict runs
 //
 // The tests whose names begin with TestStrict set Options.Strict. TestStrictDeploys changes one call of each run, and compares the
 // verdicts with an oracle. TestStrictGuardModel does so for GuardSignals. The others repeat the models above with unchanged or versioned
 // code, which must never diverge.
 //
+// # Repeating a failure
+//
+// A failure prints the seed, the workflows and the operations.
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.
 // MONGOSTORE_TEST_SEED repeats the random choices, but not the order in which branches and workers run. Add
 // -run 'TestModel$/^7$' to repeat only scenario 7.
