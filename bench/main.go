@@ -1,7 +1,7 @@
 // Bench measures mongostore on a replica set. `make bench` builds it and starts the server; see README.md.
 //
 //	bench         measure the rows that BENCH selects, and write them to results.json
-//	bench pages   write the tables of the README and docs/performance.md from the results files
+//	bench pages   write the tables of the README, docs/performance.md and docs/benchmarks.md from the results files
 package main
 
 import (

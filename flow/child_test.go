@@ -276,8 +276,6 @@ func TestInvalidChildBlocksItsParent(t *testing.T) {
 }
 
 // The results together exceed the limit on unread signals, and the parent must not hold the only worker.
-// docs/scaling.md#shards-of-one-member quotes this test's duration, measured with MONGOSTORE_TEST_SHARDED_URI pointing to the cluster
-// described there.
 func TestManyChildrenWithLargeResultsFinishOnOneWorker(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -530,7 +530,7 @@ func TestRateLimitAdmitsOnAClockBetweenMicroseconds(t *testing.T) {
 	f.requireStatus(e, "second", "DONE")
 }
 
-// envWaiting sets the number of waiting runs, and makes the test log the figures for docs/performance.md#workflows.
+// envWaiting sets the number of waiting runs, and makes the test log the figures for docs/benchmarks.md#waiting-runs.
 const envWaiting = "MONGOSTORE_TEST_WAITING"
 
 // The test compares two engines on the real clock. One has no runs, and the other has suspended many.

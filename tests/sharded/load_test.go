@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The test runs one workload on 1, 2 and 4 shards. With -v it prints the counts that docs/scaling.md#load-per-shard publishes.
+// The test runs one workload on 1, 2 and 4 shards. With -v it prints the counts that docs/benchmarks.md#load-per-shard publishes.
 // Those depend on the machine's speed, so the test checks their causes: targeted polls, and few counter writes.
 func TestLoadPerShard(t *testing.T) {
 	t.Parallel()

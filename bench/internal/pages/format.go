@@ -8,7 +8,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
-// table lays out rows of the results in a block of the performance page.
+// table lays out rows of the results in a block of a page.
 type table struct {
 	block    string
 	columns  []column

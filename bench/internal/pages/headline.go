@@ -7,13 +7,10 @@ import (
 )
 
 var headlines = []struct{ name, label, peer string }{
-	{"flow/concurrent", "five-step workflows finished per second, 32 at a time, in the caller's process", dbos},
-	{"flow/remote/concurrent", "the same in another process, with `Strict` (DBOS's worker polls every 50 ms)", dbos},
-	{"flow/single", "five-step workflows finished per second, one at a time, in the caller's process", dbos},
-	{"flow/remote/single", "the same in another process, with `Strict` (DBOS's worker polls every 2 ms)", dbos},
-	{"members/flow/remote/single", "the same on three database members, with a round trip of 5 ms between them", dbos},
+	{"flow/remote/concurrent", "five-step workflows per second on a separate worker, 32 at a time", dbos},
+	{"flow/remote/single", "five-step workflows per second on a separate worker, one at a time", dbos},
+	{"members/flow/remote/single", "five-step workflows per second on a separate worker, one at a time, three database members", dbos},
 	{"enqueue", "jobs stored per second, one per call, by 32 callers", river},
-	{"slow/uniform", "time to finish 560 jobs of 200 ms with 16 workers (river polls every 1 ms)", river},
 	{"latency/remote", "delay from storing a job until another process starts it", river},
 }
 

@@ -1,5 +1,5 @@
-// Package pages generates the tables of docs/performance.md and the README's figures from the results files of both
-// benchmark programs. It omits the base revision, which serves only maintainers.
+// Package pages generates the tables of docs/performance.md, docs/benchmarks.md and the README from the results files
+// of both benchmark programs. It omits the base revision, which serves only maintainers.
 package pages
 
 import (
@@ -12,6 +12,7 @@ import (
 // Paths from the root of the repository.
 const (
 	performancePage = "docs/performance.md"
+	benchmarksPage  = "docs/benchmarks.md"
 	readmePage      = "README.md"
 	ownResultsFile  = "bench/results.json"
 	peerResultsFile = "bench/peers/results.json"
@@ -25,14 +26,20 @@ func Write(root string) error {
 	if err != nil {
 		return err
 	}
-	var blocks []block
-	for _, t := range tables {
+	blocks := []block{
+		{readmePage, "figures", formatHeadline(r)},
+		{benchmarksPage, "overload", formatOverload(r)},
+		{benchmarksPage, "limits", formatLimits(r)},
+		{benchmarksPage, "streams", formatStreams(r)},
+	}
+	for _, t := range performanceTables {
 		blocks = append(blocks, block{performancePage, t.block, t.format(r)})
 	}
-	blocks = append(blocks, block{performancePage, "overload", formatOverload(r)}, block{readmePage, "figures", formatHeadline(r)})
-	blocks = append(blocks, block{performancePage, "limits", formatLimits(r)}, block{performancePage, "streams", formatStreams(r)})
+	for _, t := range benchmarkTables {
+		blocks = append(blocks, block{benchmarksPage, t.block, t.format(r)})
+	}
 	for _, t := range sustainedTables {
-		blocks = append(blocks, block{performancePage, t.block, t.formatMeasured(r)})
+		blocks = append(blocks, block{benchmarksPage, t.block, t.formatMeasured(r)})
 	}
 	// This block is the last, because it describes the rows that the others have used.
 	blocks = append(blocks, block{performancePage, "environment", formatEnvironment(r.used)})

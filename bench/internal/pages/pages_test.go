@@ -30,7 +30,7 @@ func write(t *testing.T, root, name, text string) {
 	require.NoError(t, os.WriteFile(filepath.Join(root, name), []byte(text), 0o600))
 }
 
-// copyRepository copies the files that Write uses. It empties the blocks of the performance page, so that a block
+// copyRepository copies the files that Write uses. It empties the blocks of the pages under docs/, so that a block
 // without a generator shows as a difference.
 func copyRepository(t *testing.T) (root string) {
 	t.Helper()
@@ -38,7 +38,9 @@ func copyRepository(t *testing.T) (root string) {
 	for _, name := range []string{readmePage, ownResultsFile, peerResultsFile} {
 		write(t, root, name, read(t, repository, name))
 	}
-	write(t, root, performancePage, generated.ReplaceAllString(read(t, repository, performancePage), "$1$2"))
+	for _, page := range []string{performancePage, benchmarksPage} {
+		write(t, root, page, generated.ReplaceAllString(read(t, repository, page), "$1$2"))
+	}
 	return root
 }
 
@@ -46,16 +48,16 @@ func TestPagesMatchCommittedResults(t *testing.T) {
 	t.Parallel()
 	root := copyRepository(t)
 	require.NoError(t, Write(root))
-	for _, page := range []string{performancePage, readmePage} {
+	for _, page := range []string{performancePage, benchmarksPage, readmePage} {
 		assert.Equal(t, read(t, root, page), read(t, repository, page), "%s is out of date: run make bench/pages", page)
 	}
 }
 
-func TestPerformancePageHasOnlyCurrentFigures(t *testing.T) {
+func TestPagesHaveOnlyCurrentFigures(t *testing.T) {
 	t.Parallel()
-	page := read(t, repository, performancePage)
-	assert.NotRegexp(t, `(?i)target|missed|base revision|before \|`, page)
-	assert.Equal(t, 1, strings.Count(page, "Measured on"))
+	text := read(t, repository, performancePage) + read(t, repository, benchmarksPage)
+	assert.NotRegexp(t, `(?i)target|missed|base revision|before \|`, text)
+	assert.Equal(t, 1, strings.Count(text, "Measured on"))
 }
 
 func TestBadResultsChangeNoPage(t *testing.T) {
@@ -63,14 +65,14 @@ func TestBadResultsChangeNoPage(t *testing.T) {
 	for _, c := range []struct{ file, old, replacement, want string }{
 		{ownResultsFile, `"scale/claim"`, `"renamed"`, "no row scale/claim for mongostore"},
 		{ownResultsFile, `"overload/bus"`, `"renamed"`, "no row overload/bus for mongostore"},
-		{peerResultsFile, `"DBOS":`, `"renamed":`, "no row flow/single for DBOS"},
+		{peerResultsFile, `"DBOS":`, `"renamed":`, "no row flow/remote/single for DBOS"},
 		{peerResultsFile, `{`, `[`, "results.json: invalid character"},
 	} {
 		root := copyRepository(t)
 		write(t, root, c.file, strings.ReplaceAll(read(t, root, c.file), c.old, c.replacement))
-		before := read(t, root, performancePage)
+		before := read(t, root, performancePage) + read(t, root, benchmarksPage)
 		require.ErrorContains(t, Write(root), c.want)
-		assert.Equal(t, before, read(t, root, performancePage))
+		assert.Equal(t, before, read(t, root, performancePage)+read(t, root, benchmarksPage))
 	}
 }
 

@@ -14,7 +14,8 @@ const (
 	remoteLabel  = "job's delay, another process"
 )
 
-var tables = []table{
+// performanceTables are on performancePage.
+var performanceTables = []table{
 	{"workflows", []column{{mongostore, "`flow`"}, {dbos, dbos}}, true, []line{
 		{"flow/concurrent", "workflows per second, 32 at a time"},
 		{"flow/concurrent/pipelined", "the same, pipelined"},
@@ -31,6 +32,25 @@ var tables = []table{
 		{"flow/remote/ask", "`Ask`"},
 		{"flow/remote/ask/slow", "`Ask` with a step of 700 ms after the `Answer`"},
 	}},
+	{"jobs-default", peerColumns, true, []line{
+		{"enqueue", enqueueLabel},
+		{"drain", drainLabel},
+		{"chain", chainLabel},
+		{"latency/local", localLabel},
+		{"latency/remote", remoteLabel},
+	}},
+	{"jobs-outbox", riverColumns, true, []line{
+		{"outbox/publish", "events published per second"},
+		{"outbox/drain", "events handled per second"},
+	}},
+	{"write", []column{{mongostore, "MongoDB"}, {river, "PostgreSQL"}}, false, []line{
+		{"write/busy", "one write, back to back"},
+		{"write/idle", "one write after a pause"},
+	}},
+}
+
+// benchmarkTables are on benchmarksPage.
+var benchmarkTables = []table{
 	{"history", []column{{mongostore, "`flow`"}}, false, []line{
 		{"history/children/one", "children finished per second, one worker process"},
 		{"history/children/one/commands", "cost of each child"},
@@ -64,13 +84,6 @@ var tables = []table{
 		{"schedules/due/speed", "runs per second"},
 		{"schedules/due/memory", "peak live heap"},
 	}},
-	{"jobs-default", peerColumns, true, []line{
-		{"enqueue", enqueueLabel},
-		{"drain", drainLabel},
-		{"chain", chainLabel},
-		{"latency/local", localLabel},
-		{"latency/remote", remoteLabel},
-	}},
 	{"jobs-equal", riverColumns, true, []line{
 		{"drain/equal/4", "4 workers: " + drainLabel},
 		{"chain/equal/4", "4 workers: " + chainLabel},
@@ -90,14 +103,6 @@ var tables = []table{
 		{"slow/mixed", "seconds for 570 jobs of 5 ms and 30 of 5 s"},
 		{"slow/late", "seconds for 48 jobs of 2 s, three processes joining late"},
 		{"slow/committer", "seconds for 480 jobs of 200 ms, 100 arriving per second"},
-	}},
-	{"jobs-outbox", riverColumns, true, []line{
-		{"outbox/publish", "events published per second"},
-		{"outbox/drain", "events handled per second"},
-	}},
-	{"write", []column{{mongostore, "MongoDB"}, {river, "PostgreSQL"}}, false, []line{
-		{"write/busy", "one write, back to back"},
-		{"write/idle", "one write after a pause"},
 	}},
 	{"members", []column{{mongostore, "`flow`"}, {dbos, dbos}}, true, []line{
 		{"members/flow/single", "workflows per second, one at a time"},
@@ -139,5 +144,8 @@ var tables = []table{
 		{"outbox/claim", "claiming 10 outbox deliveries while 500,000 or none wait"},
 		{"flat/timers/time", "time per timer, firing 1,000,000 or 100,000"},
 		{"flat/timers/memory", "the relay's peak memory meanwhile"},
+	}},
+	{"cancelled-timers", []column{{mongostore, mongostore}}, false, []line{
+		{"relay/cancelled", "a new event's delay while a relay checks 1,000,000 cancelled timers"},
 	}},
 }
