@@ -279,7 +279,7 @@ fuzz: ## fuzz each target for FUZZTIME
 fmt/check: ## fail if any file needs formatting
 	@files=$$(gofmt -l $(GOFILES)) && if [ -n "$$files" ]; then echo "make fmt would change:"; echo "$$files"; exit 1; fi
 
-## Faults, and the figures in docs/reliability.md
+## Faults, and the figures in docs/fault-tests.md
 
 .PHONY: test/faults
 test/faults: FAULT_ENV = MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS)
@@ -332,7 +332,7 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the tables in docs/reliability.md and tests/README.md for which the targets above left results
+reliability: ## regenerate the figures in docs/fault-tests.md, docs/reliability.md and the README for which the targets above left results
 	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
 
 ## Benchmarks
@@ -352,5 +352,5 @@ bench/peers: ## benchmark against river and DBOS on PostgreSQL, and write bench/
 	@cd bench/peers && $(if $(filter members,$(SUITE)),,$(PEERS_SERVER)) ../../.bin/peers $(SUITE)
 
 .PHONY: bench/pages
-bench/pages: ## regenerate the tables in docs/performance.md and the README from the results of the benchmarks
+bench/pages: ## regenerate the tables in docs/performance.md, docs/benchmarks.md and the README from the results of the benchmarks
 	@$(GO) -C bench run . pages
