@@ -327,9 +327,10 @@ test/kills: ## run the tests that kill relay and bus processes, and record their
 		-run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
 
 .PHONY: test/mutants
+test/mutants: REPORT = $(CURDIR)/.bin/faults-mutants.jsonl
 test/mutants: ## inject bugs one at a time, and check that a test detects each
-	@$(TOOLS)
-	@MONGOSTORE_TEST_REPORT=$(FAULTS) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
+	@$(TOOLS) && rm -f $(REPORT)
+	@MONGOSTORE_TEST_REPORT=$(REPORT) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
 reliability: ## regenerate the figures in docs/fault-tests.md, docs/reliability.md and the README for which the targets above left results

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -20,11 +19,8 @@ func mutantLine(rule string, caught bool) string {
 // caughtLines returns a record for each injected bug, which says that the bug was caught.
 func caughtLines() []string {
 	var lines []string
-	for _, edit := range mutation.Edits {
-		line := mutantLine(edit.Rule, true)
-		if !slices.Contains(lines, line) {
-			lines = append(lines, line)
-		}
+	for _, rule := range mutation.Rules() {
+		lines = append(lines, mutantLine(rule, true))
 	}
 	return lines
 }

@@ -26,10 +26,7 @@ func TestReliabilitySummaryMatchesTables(t *testing.T) {
 
 func TestPublishedCountOfInjectedBugsMatchesTheCode(t *testing.T) {
 	t.Parallel()
-	rules := map[string]bool{} // a bug can have several edits
-	for _, edit := range mutation.Edits {
-		rules[edit.Rule] = true
-	}
+	rules := mutation.Rules()
 	want := fmt.Sprintf("The tests caught %d of %d injected bugs.\n", len(rules), len(rules))
 	require.Equal(t, want, generatedBlock(t, read(t, "docs/reliability.md"), "mutants"), "run make test/mutants reliability")
 }

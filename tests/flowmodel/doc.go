@@ -53,7 +53,7 @@
 // verdicts with an oracle. TestStrictGuardModel does so for GuardSignals. The others repeat the models above with unchanged or versioned
 // code, which must never diverge.
 //
-// # Repeating a failure
+// # Scenarios and seeds
 //
 // A failure prints the seed, the workflows and the operations.
 // MONGOSTORE_TEST_SCENARIOS sets the number of scenarios, and replaces the fixed seed by a random one.

@@ -5,6 +5,16 @@ import "slices"
 // Edits are the bugs that tests can inject.
 var Edits = slices.Concat(flowEdits, outboxEdits, rootEdits)
 
+// Rules returns the name of each bug once, in alphabetical order. A bug can have several edits.
+func Rules() []string {
+	var rules []string
+	for _, edit := range Edits {
+		rules = append(rules, edit.Rule)
+	}
+	slices.Sort(rules)
+	return slices.Compact(rules)
+}
+
 var outboxEdits = []Edit{
 	{
 		Rule: "outbox: waiting delivery is not marked for repair", File: "outbox/append.go",
