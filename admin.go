@@ -80,11 +80,14 @@ func (adminQueries) DecodeSummary(doc bson.Raw) Summary {
 // Now returns the current time of Config.Clock.
 func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
 
-// ExtendClaimTimeout gives each write that takes or releases leases all of Config.OpTimeout, instead of about a second.
+// ExtendClaimTimeout gives all of Config.OpTimeout to each poll of the shards, and to each write that takes or releases leases.
 // Tests call it before they use the store, because a claim that times out sends more commands and returns fewer leases.
-func (q adminQueries) ExtendClaimTimeout() { q.claims.lockWait = q.cfg.OpTimeout }
+func (q adminQueries) ExtendClaimTimeout() {
+	q.claims.lockWait = q.cfg.OpTimeout
+	q.claims.minPollTimeout = q.cfg.OpTimeout
+}
 
-// ExtendNextClaimTimeout is like ExtendClaimTimeout, but the timeout adapts to the server again after one write.
+// ExtendNextClaimTimeout extends only the timeout of a claim's writes, which adapts to the server again after one write.
 func (q adminQueries) ExtendNextClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
 
 // ResetBatchers lets a test decide when queued calls are sent. No call may be in flight.

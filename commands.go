@@ -57,7 +57,7 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	}
 	q.IsLocal = q.IsLocal && !routing.IsSharded()
 	return routing.Poll(ctx, sharding.Poll{
-		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level,
+		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level, MinTimeout: s.claims.minPollTimeout,
 		Filter: q.Filter, Fields: q.Fields, Sort: q.Sort, Hint: q.Hint, Skip: q.Skip, Limit: q.Limit,
 		ReadAll: func(ctx context.Context) ([]bson.Raw, error) { return s.findExecutionDocs(ctx, q) },
 	})

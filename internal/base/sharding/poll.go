@@ -19,6 +19,8 @@ type Poll struct {
 	Fields, Sort, Hint any // each may be nil
 	Skip, Limit        int
 
+	// MinTimeout is the least time for which the poll waits for a shard. Only tests set it.
+	MinTimeout time.Duration
 	// ReadAll runs the same query as a plain find, which waits for every shard.
 	ReadAll func(context.Context) ([]bson.Raw, error)
 }
@@ -26,8 +28,9 @@ type Poll struct {
 // Poll runs q with a short timeout, and accepts partial results. After an error it falls back to a plain find, which the
 // driver retries. The fallback also covers MongoDB 6.0, which cannot combine a timeout with partial results.
 func (r *router) Poll(ctx context.Context, q Poll) (docs []bson.Raw, partial bool, err error) {
+	timeout := max(r.pollTimeouts.next(), q.MinTimeout)
 	driverCtx, cancel := hideDeadline(ctx)
-	reply, err := q.Coll.Database().RunCommand(driverCtx, q.command(r.pollTimeouts.next())).Raw()
+	reply, err := q.Coll.Database().RunCommand(driverCtx, q.command(timeout)).Raw()
 	cancel()
 	if err != nil {
 		return Direct.Poll(ctx, q)

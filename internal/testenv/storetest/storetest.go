@@ -21,7 +21,7 @@ import (
 const lease = 55 * time.Second
 
 // New is mongostore.New, except that OpTimeout and OutcomeTimeout default to [mongotest.Timeout]. A claim gets all of
-// OpTimeout, because one that exceeds the usual second returns fewer leases.
+// OpTimeout, because it returns fewer leases if its poll or its write times out.
 func New(tb testing.TB, client *mongo.Client, cfg mongostore.Config) *mongostore.Store {
 	tb.Helper()
 	cfg.OpTimeout = cmp.Or(cfg.OpTimeout, mongotest.Timeout)
