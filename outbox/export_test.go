@@ -32,6 +32,9 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
 func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = max(defaultOpTimeout, s.opTimeout) }
 
+// AllowSlowShards gives each shard at least d to answer a poll. Call it before the Store is used.
+func (s *Store) AllowSlowShards(d time.Duration) { s.minPollTimeout = d }
+
 // AllowSlowCleanup gives a cleanup that begins after its ctx is done as much time as any other command.
 func (s *Store) AllowSlowCleanup() { s.lateCleanupTimeout = defaultOpTimeout }
 

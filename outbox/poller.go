@@ -47,6 +47,7 @@ func (p *poller) findDue(ctx context.Context, q sharding.Poll) (docs []bson.Raw,
 
 func (p *poller) find(ctx context.Context, routing sharding.Routing, q sharding.Poll) (docs []bson.Raw, partial bool, err error) {
 	q.ReadConcern = "local"
+	q.MinTimeout = p.store.minPollTimeout
 	q.ReadAll = func(ctx context.Context) ([]bson.Raw, error) {
 		return p.store.find(ctx, q.Coll, q.Filter, findOptions(q))
 	}

@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -52,6 +53,31 @@ func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
 		}
 	}
 	require.True(t, explainedPrevious)
+}
+
+// The other tests expect one claim to lease all that is due, also when a busy machine stalls a shard.
+func TestStoreOfTheTestsClaimsFromASlowShard(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "starts a sharded cluster")
+	const events = 40
+	cluster := mongotest.StartSharded(t, mongotest.ShardedOptions{Routers: 1})
+	client := cluster.Client()
+	b := &bundle{client: client, db: client.Database(cluster.Database(0)), clock: &mongostoretest.Clock{}}
+	b.store = b.newStore(t, client)
+	require.NoError(t, b.store.Shard(t.Context()))
+	for i := range events {
+		b.append(t, msg(fmt.Sprint("e-", i), fmt.Sprint("k-", i)))
+	}
+	slow := cluster.Shard(1).Client()
+	onSlowShard, err := slow.Database(b.db.Name()).Collection("outbox_deliveries").CountDocuments(t.Context(), kv())
+	require.NoError(t, err)
+	require.True(t, 0 < onSlowShard && onSlowShard < events, "both shards must have deliveries")
+	require.NoError(t, slow.Database("admin").RunCommand(t.Context(), kv("configureFailPoint", "failCommand", "mode", "alwaysOn", "data", kv(
+		"failCommands", []string{"find"}, "namespace", b.db.Name()+".outbox_deliveries", "failInternalCommands", true,
+		"blockConnection", true, "blockTimeMS", 1500, // three times a poll's usual timeout
+	))).Err())
+
+	require.Len(t, b.claim(t, events), events)
 }
 
 // After a network error, the driver sends the abort to any router. Only the transaction's own router would forward it.
