@@ -25,7 +25,7 @@ import (
 type claimState struct {
 	opTimeout              time.Duration             // Config.OpTimeout
 	lockWait               time.Duration             // maxTransactionLockWait, unless a test has extended it
-	minPollTimeout         time.Duration             // zero, unless a test has extended it
+	minPollTimeout         time.Duration             // lower bound on a poll's timeout; only tests set it
 	position               claimQueuePosition        // where Store.Claim resumes, unless it filters by definition
 	writeLatencyNanos      atomic.Int64              // duration of the latest write by a claim
 	lastSlowClaimRetriedAt atomic.Pointer[time.Time] // when a timed-out claim was last retried with a longer timeout

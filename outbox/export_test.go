@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 // SetWallClock sets the clock that schedules periodic work such as repairs, so that a test sees the same
@@ -21,7 +22,7 @@ func (s *Store) AssumeMongos() {
 }
 
 // StopPollingWhenIdle leaves only notifications to wake an idle Bus. Call it before Run.
-func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = time.Hour }
+func (b *Bus) StopPollingWhenIdle() { b.minIdlePollInterval = mongotest.Timeout }
 
 // SwapCommitGrace sets how long a commit continues after its ctx has ended, and returns the former value.
 func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
@@ -32,8 +33,8 @@ func (s *Store) SwapCommitGrace(d time.Duration) time.Duration {
 // ExpectNoLocks keeps a Store from probing for locks when a claim of expired leases is slow.
 func (s *Store) ExpectNoLocks() { s.leaseTakeoverTimeout = max(defaultOpTimeout, s.opTimeout) }
 
-// AllowSlowShards gives each shard at least d to answer a poll. Call it before the Store is used.
-func (s *Store) AllowSlowShards(d time.Duration) { s.minPollTimeout = d }
+// AllowSlowShards makes a poll wait for a slow shard until the operation times out. Call it before the Store is used.
+func (s *Store) AllowSlowShards() { s.minPollTimeout = time.Hour }
 
 // AllowSlowCleanup gives a cleanup that begins after its ctx is done as much time as any other command.
 func (s *Store) AllowSlowCleanup() { s.lateCleanupTimeout = defaultOpTimeout }

@@ -60,8 +60,8 @@ func (b *bundle) newStore(t testing.TB, client *mongo.Client) *outbox.Store {
 	t.Helper()
 	s, err := outbox.New(client, outbox.Config{Database: b.db.Name(), Clock: b.clock})
 	require.NoError(t, err)
-	s.AllowSlowShards(mongotest.Timeout) // a claim that skips a busy shard returns fewer deliveries
-	if client == b.client {              // tests of timeouts have their own client
+	s.AllowSlowShards()     // a claim that skips a busy shard returns fewer deliveries
+	if client == b.client { // tests of timeouts have their own client
 		s.SetOpTimeout(mongotest.Timeout) // a claim that times out on a busy server returns fewer deliveries
 		// The shared client outlives the test, and the next test reuses the database.
 		t.Cleanup(func() { require.NoError(t, s.FlushNotifications(context.Background())) })

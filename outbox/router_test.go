@@ -28,6 +28,7 @@ func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
 	defer cancel()
 	store, err := outbox.New(client, outbox.Config{Database: database})
 	require.NoError(t, err)
+	store.AllowSlowShards()
 	require.NoError(t, store.Shard(ctx))
 	messages := make([]outbox.Message, events)
 	for i := range messages {
@@ -55,8 +56,8 @@ func TestClaimBehindARouterReadsLittleOfALongQueue(t *testing.T) {
 	require.True(t, explainedPrevious)
 }
 
-// The other tests expect one claim to lease all that is due, also when a busy machine stalls a shard.
-func TestStoreOfTheTestsClaimsFromASlowShard(t *testing.T) {
+// The other tests expect one claim to lease all due deliveries, even when a busy machine stalls a shard.
+func TestFixtureClaimWaitsForASlowShard(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a sharded cluster")
 	const events = 40
@@ -72,10 +73,10 @@ func TestStoreOfTheTestsClaimsFromASlowShard(t *testing.T) {
 	onSlowShard, err := slow.Database(b.db.Name()).Collection("outbox_deliveries").CountDocuments(t.Context(), kv())
 	require.NoError(t, err)
 	require.True(t, 0 < onSlowShard && onSlowShard < events, "both shards must have deliveries")
-	require.NoError(t, slow.Database("admin").RunCommand(t.Context(), kv("configureFailPoint", "failCommand", "mode", "alwaysOn", "data", kv(
-		"failCommands", []string{"find"}, "namespace", b.db.Name()+".outbox_deliveries", "failInternalCommands", true,
-		"blockConnection", true, "blockTimeMS", 1500, // three times a poll's usual timeout
-	))).Err())
+	mongotest.FailCommand(t, slow, mongotest.FailPoint{
+		Commands: []string{"find"}, Namespace: b.db.Name() + ".outbox_deliveries", Internal: true,
+		Block: 1500 * time.Millisecond, // three times a poll's usual timeout
+	})
 
 	require.Len(t, b.claim(t, events), events)
 }

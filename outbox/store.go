@@ -64,7 +64,7 @@ type Store struct {
 	commitWaitAfterCtxDone time.Duration                     // how long a commit in flight continues after its ctx is done
 	lateCleanupTimeout     time.Duration                     // limits a cleanup that begins after its ctx is done
 	leaseTakeoverTimeout   time.Duration                     // limits the first write that claims expired leases
-	minPollTimeout         time.Duration                     // zero, unless a test has extended the wait for the shards
+	minPollTimeout         time.Duration                     // lower bound on a poll's timeout; only tests set it
 	wallClock              func() time.Time                  // schedules periodic work, independently of Config.Clock
 	serverInfo             atomic.Pointer[mongox.ServerInfo] // nil until the server is known to support transactions
 	topology               atomic.Pointer[chosenTopology]    // nil until the server has answered a hello command

@@ -2,29 +2,26 @@ package sharded_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/storetest"
 )
 
-// The contract expects one claim to lease all that is due, also when a busy machine stalls a shard.
-func TestStoreOfTheTestsClaimsFromASlowShard(t *testing.T) {
+// The tests in tests/store expect one claim to lease all due executions, even when a busy machine stalls a shard.
+func TestFixtureClaimWaitsForASlowShard(t *testing.T) {
 	t.Parallel()
 	c := startExecutionsCluster(t)
 	store := storetest.New(t, c.Client(), mongostore.Config{Database: c.db})
 	c.create(store, c.idsOn(0, 1)[0], 1)
 	c.create(store, c.idsOn(1, 1)[0], 1)
-	require.NoError(t, c.Shard(1).Client().Database("admin").RunCommand(t.Context(), bson.D{
-		{Key: "configureFailPoint", Value: "failCommand"},
-		{Key: "mode", Value: "alwaysOn"},
-		{Key: "data", Value: bson.M{
-			"failCommands": bson.A{"find"}, "namespace": c.db + ".executions", "failInternalCommands": true,
-			"blockConnection": true, "blockTimeMS": 1500, // three times a poll's usual timeout
-		}},
-	}).Err())
+	mongotest.FailCommand(t, c.Shard(1).Client(), mongotest.FailPoint{
+		Commands: []string{"find"}, Namespace: c.db + ".executions", Internal: true,
+		Block: 1500 * time.Millisecond, // three times a poll's usual timeout
+	})
 
 	leases, err := store.Claim(patientContext(t), mongostore.ClaimOptions{})
 

@@ -19,7 +19,7 @@ type Poll struct {
 	Fields, Sort, Hint any // each may be nil
 	Skip, Limit        int
 
-	// MinTimeout is the least time for which the poll waits for a shard. Only tests set it.
+	// MinTimeout is a lower bound on the poll's timeout. Only tests set it.
 	MinTimeout time.Duration
 	// ReadAll runs the same query as a plain find, which waits for every shard.
 	ReadAll func(context.Context) ([]bson.Raw, error)
