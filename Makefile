@@ -23,7 +23,7 @@ COVERAGE  ?= 90
 
 ifeq ($(shell command -v $(GO) 2>/dev/null),)
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-$(error Go not found: install Go 1.25 or newer from https://go.dev/dl, or set GO to its path)
+$(error Go not found: install Go 1.27 or newer from https://go.dev/dl, or set GO to its path)
 endif
 endif
 
@@ -37,7 +37,7 @@ WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
 TEST      = env GO='$(GO)' SKIPS='$(abspath $(SKIPS))' '$(CURDIR)/scripts/test'
 MODULES   = . otelmongostore tests/browser bench bench/peers
-GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 GOFILES   = $(shell git ls-files '*.go')
 
 # The limit on line length applies to the lines that were written after this commit.

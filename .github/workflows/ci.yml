@@ -27,9 +27,9 @@ jobs:
     timeout-minutes: ${{ github.event_name == 'pull_request' && 60 || 360 }}
     env: # a pull request has no level, and gets the gate
       LEVEL: ${{ inputs.level || (github.event_name == 'schedule' && 'release') || (github.event_name == 'push' && 'full') || '' }}
-    # .ci/run needs Debian and root, because it installs Chromium and Docker with apt-get. Debian 12 has Python 3.11.
+    # .ci/run needs Debian and root, because it installs Chromium and Docker with apt-get.
     container:
-      image: golang:1.26-bookworm # bench/peers needs Go 1.26
+      image: golang:1.27-bookworm
       # --privileged and --cgroupns let scripts/ci-docker start its own engine. --init reaps the processes that
       # tests kill. With --shm-size, the test servers keep their data in memory if the runner has enough.
       options: --privileged --cgroupns=host --init --shm-size=10g
@@ -42,11 +42,13 @@ jobs:
           persist-credentials: false
       - name: Let git use the workspace, which belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install Python
-        run: apt-get update -q && apt-get install -qy --no-install-recommends python3 python3-venv
       - uses: mamba-org/setup-micromamba@v3 # .ci/run installs MongoDB with it
         with:
           init-shell: none
+      - name: Install Python, because Debian's is too old
+        run: |
+          micromamba create -y -p /opt/python -c conda-forge "python=$(cat .python-version)" pip
+          echo /opt/python/bin >>"$GITHUB_PATH"
       - run: .ci/run $LEVEL
 
   # The README's two commands, with the system's own make, shell and tools.

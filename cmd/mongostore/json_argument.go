@@ -68,10 +68,10 @@ func findJSONError(text string) (offset int, reason string) {
 	if offset >= len(text) {
 		return len(text), "unexpected end of input"
 	}
-	for !utf8.RuneStart(text[offset]) { // since Go 1.27, the offset is that of a character's last byte
+	for !utf8.RuneStart(text[offset]) { // the offset may be that of a character's last byte
 		offset--
 	}
-	// Before Go 1.27, package json quotes only the first byte of a character, which would show a typographic quote as 'â'.
+	// With GOEXPERIMENT=nojsonv2, package json quotes only a character's first byte, which would show a typographic quote as 'â'.
 	r, _ := utf8.DecodeRuneInString(text[offset:])
 	return offset, strings.Replace(syntaxErr.Error(), strconv.QuoteRune(rune(text[offset])), strconv.QuoteRune(r), 1)
 }

@@ -8,6 +8,6 @@
 //
 // One test compares package flow/cron with the Python library cronsim.
 //
-// The tests need Python 3.11 or newer with venv and pip. On first use, scripts/interop-venv installs harel
+// The tests need Python 3.15 or newer with venv and pip. On first use, scripts/interop-venv installs harel
 // from PyPI into the user's cache directory. Set MONGOSTORE_TEST_WITHOUT=interop to skip them.
 package interop

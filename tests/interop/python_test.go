@@ -45,7 +45,7 @@ func requirePython(t *testing.T) string {
 var setUpVenv = sync.OnceValues(func() (string, error) {
 	installer, err := exec.LookPath("python3")
 	if err != nil {
-		return "", fmt.Errorf("install python3, 3.11 or newer, with venv and pip (on Debian: apt-get install python3-venv), or set %s=%s to skip these tests", envWithout, testGroup)
+		return "", fmt.Errorf("install python3, 3.15 or newer, with venv and pip, or set %s=%s to skip these tests", envWithout, testGroup)
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {

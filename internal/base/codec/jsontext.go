@@ -16,8 +16,8 @@ const (
 )
 
 // jsonEscapesInvalidUTF8 is true if encoding/json writes an invalid UTF-8 byte as the escape \ufffd. The escape
-// then reveals lost data, because a real U+FFFD character is written unescaped. It is false from Go 1.27, and
-// with GOEXPERIMENT=jsonv2.
+// then reveals lost data, because a real U+FFFD character is written unescaped. It is true only with
+// GOEXPERIMENT=nojsonv2.
 var jsonEscapesInvalidUTF8 = func() bool {
 	text, err := json.Marshal("\xff")
 	return err == nil && text[1] == '\\'

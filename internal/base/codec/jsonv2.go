@@ -1,10 +1,10 @@
-//go:build go1.27 && goexperiment.jsonv2
+//go:build goexperiment.jsonv2
 
 package codec
 
 import "encoding/json/v2"
 
-// UsesJSONv2 is true if encoding/json is implemented by encoding/json/v2, as it is from Go 1.27.
+// UsesJSONv2 is true if encoding/json is implemented by encoding/json/v2, as it is without GOEXPERIMENT=nojsonv2.
 const UsesJSONv2 = true
 
 type (

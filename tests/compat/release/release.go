@@ -73,14 +73,14 @@ func restoreLimitsImport(moduleDir, pkgDir string) error {
 // buildMu lets one build fill the cache for the others. Concurrent ones would each compile the library.
 var buildMu sync.Mutex
 
-// Build compiles a main package of the module in dir, using only the module cache. It passes no flags for the compiler,
-// because those would compile the standard library and the driver again. Omitting the debug information speeds up the linker.
+// Build compiles a main package of the module in dir, and downloads the dependencies that the module cache lacks. It passes no flags for
+// the compiler, because those would compile the standard library and the driver again. Omitting the debug information speeds up the linker.
 func Build(ctx context.Context, dir, pkg, program string) error {
 	buildMu.Lock()
 	defer buildMu.Unlock()
 	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-ldflags=-w", "-o", program, "./"+pkg)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GOPROXY=off", "GOWORK=off")
+	cmd.Env = append(os.Environ(), "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s: %w\n%s", pkg, err, out)
 	}
