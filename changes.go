@@ -218,8 +218,7 @@ func addTraceToCommit(c *document.Contents, step any) (err error) {
 // encodeAsBSON encodes a caller's value as a BSON document. field names the value in validation errors.
 func encodeAsBSON(field string, v any) (bson.Raw, error) {
 	doc, err := codec.EncodeDocument(v)
-	var encodeErr *codec.EncodeError
-	if errors.As(err, &encodeErr) {
+	if encodeErr, ok := errors.AsType[*codec.EncodeError](err); ok {
 		return nil, &ValidationError{Field: field + encodeErr.Path, Reason: encodeErr.Reason, cause: encodeErr.Cause}
 	}
 	return doc, nil

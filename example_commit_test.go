@@ -23,7 +23,7 @@ func ExampleStore_Commit() {
 	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 
-	first := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}}
+	first := Order{ID: "order-1", Status: "NEW"}
 	res, err := store.Commit(ctx, &first, mongostore.Changes{Processed: "evt-1"})
 	check(err)
 	fmt.Println("version", res.Version)
@@ -53,7 +53,7 @@ func ExampleStore_Commit_exists() {
 	defer done()
 
 	for range 2 {
-		order := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}}
+		order := Order{ID: "order-1", Status: "NEW"}
 		switch _, err := store.Commit(ctx, &order, mongostore.Changes{}); {
 		case errors.Is(err, mongostore.ErrExists):
 			fmt.Println("already started")
@@ -75,7 +75,7 @@ func Example_unknownOutcome() {
 	store, proxy, done := exampleProxy(mongostore.Config{OutcomeTimeout: 200 * time.Millisecond, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}}
+	order := Order{ID: "order-1", Status: "NEW"}
 	placed := mongostore.Emit{Event: map[string]string{"kind": "OrderPlaced"}}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{Emits: []mongostore.Emit{placed}})
 	check(err)
@@ -137,7 +137,7 @@ func Example_transactions() {
 			if err != nil {
 				return nil, err
 			}
-			order := Order{Header: mongostore.Header{ID: orderID, Status: "BOUGHT"}}
+			order := Order{ID: orderID, Status: "BOUGHT"}
 			if _, err := store.Commit(ctx, &order, mongostore.Changes{}); err != nil {
 				return nil, err
 			}
@@ -167,7 +167,7 @@ func Example_limits() {
 	store, done := exampleStore(mongostore.Config{ProcessedMax: 2, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "OPEN"}}
+	order := Order{ID: "order-1", Status: "OPEN"}
 	for _, event := range []string{"evt-1", "evt-2", "evt-3"} {
 		_, err := store.Commit(ctx, &order, mongostore.Changes{Processed: event})
 		check(err)

@@ -17,7 +17,7 @@ func ExampleStore_List() {
 	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 	for i := range 5 {
-		order := Order{Header: mongostore.Header{ID: fmt.Sprint("order-", i), DefinitionID: "order", Status: "PAID"}}
+		order := Order{ID: fmt.Sprint("order-", i), DefinitionID: "order", Status: "PAID"}
 		if i == 2 {
 			order.Status = "CANCELLED"
 		}
@@ -63,7 +63,7 @@ func ExampleLabeled() {
 	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 	for id, who := range map[string]string{"ticket-1": "bob", "ticket-2": "eve", "ticket-3": "bob", "ticket-4": ""} {
-		ticket := Ticket{Header: mongostore.Header{ID: id, Status: "WAITING"}, Assignee: who}
+		ticket := Ticket{ID: id, Status: "WAITING", Assignee: who}
 		_, err := store.Commit(ctx, &ticket, mongostore.Changes{})
 		check(err)
 	}
@@ -83,7 +83,7 @@ func ExampleStore_All() {
 	store, done := exampleStore(mongostore.Config{Logger: slog.Default()})
 	defer done()
 	for _, id := range []string{"a", "b", "c"} {
-		_, err := store.Commit(ctx, &Order{Header: mongostore.Header{ID: id, Status: "NEW"}}, mongostore.Changes{})
+		_, err := store.Commit(ctx, &Order{ID: id, Status: "NEW"}, mongostore.Changes{})
 		check(err)
 	}
 	for row, err := range store.All(ctx, mongostore.ListOptions{}) {
@@ -139,7 +139,7 @@ func ExampleStore_Delete() {
 		if id == "order-2" { // this order has an undelivered event
 			ch.Emits = []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: id}}}
 		}
-		_, err := store.Commit(ctx, &Order{Header: mongostore.Header{ID: id, Status: status}}, ch)
+		_, err := store.Commit(ctx, &Order{ID: id, Status: status}, ch)
 		check(err)
 	}
 

@@ -28,7 +28,7 @@ func Example() {
 	store, done := exampleStore(mongostore.Config{Logger: slog.Default()}) // see Connect
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "NEW"}, Total: 4200}
+	order := Order{ID: "order-1", Status: "NEW", Total: 4200}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{
 		Emits:  []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1", Cents: 4200}}},
 		Timers: []mongostore.TimerOp{{Path: "Pay.Wait", FireAt: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)}},

@@ -19,7 +19,7 @@ func Example_relay() {
 	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PACKING"}}
+	order := Order{ID: "order-1", Status: "PACKING"}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{
 		Spawns: []mongostore.Spawn{{ChildID: "order-1/parcel", Input: Parcel{Items: []string{"tea"}}}},
 		Emits:  []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1", Cents: 4200}}},
@@ -82,7 +82,7 @@ func ExamplePassedEntries() {
 	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PAYING"}}
+	order := Order{ID: "order-1", Status: "PAYING"}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{
 		Emits:  []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1", Cents: 4200}}},
 		Timers: []mongostore.TimerOp{{Path: "Pay.Late", FireAt: clock.Now().Add(15 * time.Minute)}},
@@ -133,7 +133,7 @@ func Example_sweeps() {
 	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PACKING"}}
+	order := Order{ID: "order-1", Status: "PACKING"}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{
 		Spawns: []mongostore.Spawn{{ChildID: "order-1/parcel", RootPath: "Pack", Input: Parcel{Items: []string{"tea", "cup"}}}},
 		Emits:  []mongostore.Emit{{TargetID: "bill-7", Event: PaymentDue{OrderID: "order-1", Cents: 4200}}},
@@ -181,7 +181,7 @@ func ExampleChanges_acks() {
 	store, done := exampleStore(mongostore.Config{Clock: clock, Logger: slog.Default()})
 	defer done()
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "WAITING"}}
+	order := Order{ID: "order-1", Status: "WAITING"}
 	_, err := store.Commit(ctx, &order, mongostore.Changes{
 		Timers: []mongostore.TimerOp{{Path: "Pay.Wait", FireAt: clock.Now().Add(time.Minute)}},
 	})

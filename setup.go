@@ -74,8 +74,7 @@ func (s *Store) setUpCollections(ctx context.Context) error {
 
 // wrapSetupErr converts an index mismatch to a *ValidationError, and wraps any other error.
 func wrapSetupErr(coll *mongo.Collection, err error) error {
-	var m *indexes.MismatchError
-	if errors.As(err, &m) {
+	if m, ok := errors.AsType[*indexes.MismatchError](err); ok {
 		return &ValidationError{Field: m.Name, Reason: m.Reason, cause: m.Unwrap()}
 	}
 	return wrapDriverError("set up", coll.Name(), err)

@@ -43,7 +43,7 @@ func testOrderLifecycle(t *testing.T, server *mongotest.Server) {
 	require.NoError(t, store.Setup(ctx))
 
 	// Commit: the state and the event are stored in one atomic write.
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PLACED"}, Total: 42}
+	order := Order{ID: "order-1", Status: "PLACED", Total: 42}
 	_, err = store.Commit(ctx, &order, emit("placed"))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, order.Version)

@@ -61,7 +61,7 @@ func ExampleStep_permanentError() {
 	_, err = e.Drain(ctx) // a service calls e.Run instead
 	exampleCheck(err)
 	_, err = run.Result(ctx)
-	if failed := (*flow.WorkflowError)(nil); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*flow.WorkflowError](err); ok {
 		fmt.Println(failed.Message)
 	}
 	// Output: flow: step "charge" failed: card declined
@@ -77,7 +77,7 @@ func ExampleStepOptions() {
 		price, err := flow.Step(c, "fetch price", func(context.Context) (int, error) {
 			return 0, errors.New("service unavailable")
 		}, flow.StepOptions{MaxAttempts: 2})
-		if failed := (*flow.StepError)(nil); errors.As(err, &failed) {
+		if failed, ok := errors.AsType[*flow.StepError](err); ok {
 			fmt.Println(failed.Message, "after", failed.Attempts, "attempts")
 			return listPrice, nil
 		}

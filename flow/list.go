@@ -81,8 +81,7 @@ func (e *Engine) List(ctx context.Context, opts ListOptions) (*Page, error) {
 		StartsFromLabels: true,
 	}
 	found, err := e.queries.ListNewestFirst(ctx, filter, opts.Cursor, cmp.Or(opts.Limit, defaultRunsPerPage), maxExaminedRunsPerPage)
-	var badCursor *mongostore.ValidationError
-	if errors.As(err, &badCursor) {
+	if badCursor, ok := errors.AsType[*mongostore.ValidationError](err); ok {
 		return nil, invalid("ListOptions.Cursor", badCursor.Reason)
 	}
 	if err != nil {

@@ -70,9 +70,8 @@ func TestResolveStepWithAFailureReturnsAStepErrorThatResumeRetries(t *testing.T)
 		var failure atomic.Pointer[flow.StepError]
 		s.loseReplies("b")
 		s.begin(func(c *flow.Context) error {
-			var stepErr *flow.StepError
 			err := s.request("b")(c)
-			if errors.As(err, &stepErr) {
+			if stepErr, ok := errors.AsType[*flow.StepError](err); ok {
 				failure.Store(stepErr)
 			}
 			return err

@@ -31,8 +31,7 @@ func invalid(field, reason string) error {
 }
 
 func prefixValidationField(prefix string, err error) error {
-	var v *mongostore.ValidationError
-	if errors.As(err, &v) {
+	if v, ok := errors.AsType[*mongostore.ValidationError](err); ok {
 		v.Field = prefix + v.Field
 	}
 	return err

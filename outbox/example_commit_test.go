@@ -31,7 +31,7 @@ func ExampleStore_Append_withACommit() {
 
 	place := func(id string, cents int) error {
 		return events.Transaction(ctx, func(ctx context.Context) error {
-			order := Order{Header: mongostore.Header{ID: id, Status: "PLACED"}, Cents: cents} // built inside the callback, which may be retried
+			order := Order{ID: id, Status: "PLACED", Cents: cents} // built inside the callback, which may be retried
 			if _, err := executions.Commit(ctx, &order, mongostore.Changes{}); err != nil {
 				return err
 			}

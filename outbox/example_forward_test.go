@@ -41,7 +41,7 @@ func ExampleBus_Forward() {
 	}, mongostore.RelayConfig{})
 	check(err)
 
-	order := Order{Header: mongostore.Header{ID: "order-1", Status: "PLACED"}, Cents: 4200}
+	order := Order{ID: "order-1", Status: "PLACED", Cents: 4200}
 	_, err = executions.Commit(ctx, &order, mongostore.Changes{Emits: []mongostore.Emit{
 		{Event: OrderPlaced{OrderID: "order-1", Cents: 4200}},
 		{TargetID: "bill-7", Event: "due"},

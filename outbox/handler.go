@@ -370,9 +370,8 @@ func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
 	err := retryOutcomeWrite(last.shutdownCtx, last.sub.runner.RetryPeriod(), defaultOpTimeout, func(ctx context.Context) error {
 		return b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
 	})
-	var lost *mongostore.LeaseLostError
 	lostIDs := map[string]bool{}
-	if errors.As(err, &lost) {
+	if lost, ok := errors.AsType[*mongostore.LeaseLostError](err); ok {
 		lostIDs = setOf(lost.IDs)
 		err = nil
 	}

@@ -140,8 +140,7 @@ func unauthorizedMessage(err error) string {
 }
 
 func serverMessage(err error) string {
-	var commandErr mongo.CommandError
-	if errors.As(err, &commandErr) {
+	if commandErr, ok := errors.AsType[mongo.CommandError](err); ok {
 		return commandErr.Message
 	}
 	return err.Error()

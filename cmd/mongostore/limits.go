@@ -142,8 +142,7 @@ func (a *app) suggestForLimit(name string) string {
 
 func (a *app) damagedLimitError(r *limits.Report) *exitError {
 	problem := "limit " + shellQuoteID(r.Name) + " is damaged, and admits nothing"
-	var damage *mongostore.DamagedError
-	if errors.As(r.Err, &damage) {
+	if damage, ok := errors.AsType[*mongostore.DamagedError](r.Err); ok {
 		problem += " (field " + damage.Field + " " + damage.Reason + ")"
 	}
 	return &exitError{exitProblemFound, problem, "run " + a.suggest("limits repair -yes", r.Name)}

@@ -166,8 +166,7 @@ func (x *executionBackend) reportDamagedRuns(ctx context.Context, runs *mongosto
 		if err == nil {
 			_, err = x.engine.Describe(ctx, run.ID)
 		}
-		var damage *mongostore.DamagedError
-		if errors.As(err, &damage) {
+		if damage, ok := errors.AsType[*mongostore.DamagedError](err); ok {
 			report(damage)
 		} else if err != nil && !errors.Is(err, mongostore.ErrNotFound) && !errors.Is(err, mongostore.ErrInvalid) {
 			// The two ignored errors are for a run that was deleted meanwhile, and for an ID that package flow rejects.

@@ -34,7 +34,7 @@ func newTestPlan(payer string) *Plan {
 
 func startedOrder(t *testing.T) *Order {
 	t.Helper()
-	o := &Order{Header: mongostore.Header{ID: "order:1"}}
+	o := &Order{ID: "order:1"}
 	mustHandle(t, o, Event{Name: "start", Plan: newTestPlan(payerPrompt)})
 	return o
 }
@@ -50,7 +50,7 @@ func TestOrderIgnoresCancelledTimer(t *testing.T) {
 
 func openAccount(t *testing.T) *Account {
 	t.Helper()
-	a := &Account{Header: mongostore.Header{ID: "account:01"}}
+	a := &Account{ID: "account:01"}
 	mustHandle(t, a, Event{Name: "open", Amount: 1000})
 	return a
 }

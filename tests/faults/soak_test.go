@@ -243,8 +243,7 @@ func waitUntilIdle(ctx context.Context, uri string, disconnected bool) error {
 		callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second) // ctx expiring must not hide the last result
 		err := checkNothingOpen(callCtx, client, disconnected)
 		cancel()
-		var open *openError
-		if !errors.As(err, &open) {
+		if _, ok := errors.AsType[*openError](err); !ok {
 			return err
 		}
 		select {

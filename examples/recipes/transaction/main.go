@@ -97,7 +97,7 @@ func main() {
 // ignoreUnauthorized accepts that a least-privilege user may not call Setup. A deploy job must then have called it.
 func ignoreUnauthorized(err error) error {
 	const unauthorized = 13
-	if serverErr := mongo.ServerError(nil); errors.As(err, &serverErr) && serverErr.HasErrorCode(unauthorized) {
+	if serverErr, ok := errors.AsType[mongo.ServerError](err); ok && serverErr.HasErrorCode(unauthorized) {
 		slog.Info("this user may not call Setup; relying on a deploy job")
 		return nil
 	}

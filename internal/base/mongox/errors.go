@@ -91,12 +91,10 @@ func IsOutcomeUnknown(err error) bool {
 	if errors.As(err, new(*sharding.UnconfirmedError)) || IsOverloaded(err) {
 		return true
 	}
-	var we mongo.WriteException
-	if errors.As(err, &we) {
+	if we, ok := errors.AsType[mongo.WriteException](err); ok {
 		return len(we.WriteErrors) == 0 || HasCode(err, unknownOutcomeCodes...)
 	}
-	var bwe mongo.BulkWriteException
-	if errors.As(err, &bwe) {
+	if bwe, ok := errors.AsType[mongo.BulkWriteException](err); ok {
 		return bwe.WriteConcernError != nil || HasCode(err, unknownOutcomeCodes...)
 	}
 	var ce mongo.CommandError

@@ -78,8 +78,7 @@ func handleRequest(ctx context.Context, b *bridge, op string, args json.RawMessa
 // null if the execution does not exist.
 func errorReply(err error) any {
 	body := map[string]any{"type": "error", "message": err.Error()}
-	var conflict *mongostore.ConflictError
-	if errors.As(err, &conflict) {
+	if conflict, ok := errors.AsType[*mongostore.ConflictError](err); ok {
 		body["type"], body["expected"], body["found"] = "conflict", conflict.Expected, nil
 		if conflict.Actual != 0 {
 			body["found"] = conflict.Actual
