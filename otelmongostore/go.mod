@@ -3,7 +3,7 @@ module github.com/execstore/mongostore/otelmongostore
 go 1.27.0
 
 require (
-	github.com/execstore/mongostore v0.0.0-20270106141459-8ad036540df0
+	github.com/execstore/mongostore v0.0.0-20270107230050-14a085fc8932
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.mongodb.org/mongo-driver/v2 v2.11.0
