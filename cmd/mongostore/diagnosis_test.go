@@ -113,18 +113,18 @@ func TestInvalidConnectionStringIsExplainedWithoutThePassword(t *testing.T) {
 	require.NoError(t, os.WriteFile(empty, nil, 0o600))
 	const login, escape = "mongodb://ann:PW@HOST", "percent-encode"
 	for uri, want := range map[string]string{
-		login + "/?tlsCAFile=/absent/ca.pem":                             `cannot read the tlsCAFile "/absent/ca.pem": no such file`,
-		login + "/?appName=a@b&tlsCertificateKeyFile=/absent/me.pem":     `cannot read the tlsCertificateKeyFile "/absent/me.pem"`,
-		login + "/?tlsCAFile=/absent?tlsCertificateKeyFilePassword=PW":   "cannot read the tlsCAFile",
+		login + "/?tlsCAFile=/absent/ca.pem":                             "read the TLS CA file: no such file",
+		login + "/?appName=a@b&tlsCertificateKeyFile=/absent/me.pem":     "read the TLS client certificate key file: no such file",
+		login + "/?tlsCAFile=/absent?tlsCertificateKeyFilePassword=PW":   "read the TLS CA file",
 		login + "/?tlsCAFile=EMPTY":                                      "does not contain any valid certificates",
 		login + "/?tlsCertificateKeyFile=EMPTY":                          "failed to find CERTIFICATE",
 		login + "/?tls=yes":                                              "invalid value for tls",
 		login + "/?tls=true?tlsCertificateKeyFilePassword=PW":            "invalid value for tls",
 		login + "/?readPreference=x,tlsCertificateKeyFilePassword=PW":    "invalid value for readPreference",
 		login + "/?maxStalenessSeconds=90":                               "readPreference",
-		login + "/?tlsCertificateKeyFilePassword=PW%PW":                  "invalid option value",
+		login + "/?tlsCertificateKeyFilePassword=PW%PW":                  "invalid value for tlsCertificateKeyFilePassword",
 		login + "/?tlsCertificateKeyFilePassword=PW&PW":                  "invalid option",
-		login + "/?authMechanism=PW":                                     "invalid auth mechanism",
+		login + "/?authMechanism=PW":                                     "invalid value for authMechanism",
 		login + "?tls=true":                                              "must have a / before the query",
 		login + ",HOST/?directConnection=true":                           "multiple hosts",
 		"mongodb://ann:PW@127.0.0.1:99999":                               "port",

@@ -1,44 +1,36 @@
 package mongox
 
 import (
-	"cmp"
 	"errors"
-	"io/fs"
 	"net"
 	"net/url"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 var (
-	invalidOptionPattern = regexp.MustCompile(`^invalid (?:value for "(\w+)"|'(\w+)' value)`)
-	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid username|invalid password|invalid percent-encoding in (username|password))`)
-	// namedOptionPattern matches errors of driver 2.11 and later, which quote only the name of a known option.
+	userInfoErrorPattern = regexp.MustCompile(`^(unescaped|invalid percent-encoding in (username|password))`)
+	// namedOptionPattern matches the errors that quote only the name of a known option.
 	namedOptionPattern = regexp.MustCompile(`^invalid option "(\w+)"(?:: invalid value$)?`)
 )
 
-// InvalidURIReason explains the error with which the driver rejected a connection string. That error quotes parts
-// of uri, and in a malformed one any part may be a password. The result therefore repeats no value, except for a
-// file's path and the name of an SRV record.
+// InvalidURIReason explains the error with which the driver rejected a connection string. In a malformed uri
+// any part may be a password, so the result repeats no value.
 func InvalidURIReason(uri string, err error) string {
 	return "is not a connection string that the driver accepts: " + describeURIError(uri, err)
 }
 
 func describeURIError(uri string, err error) string {
-	var pathErr *fs.PathError
 	var dnsErr *net.DNSError
 	text := strings.TrimPrefix(strings.TrimPrefix(err.Error(), "error parsing uri: "), "error validating uri: ")
 	text = strings.TrimPrefix(text, "invalid connection string: ")
-	switch option := invalidOptionPattern.FindStringSubmatch(text); {
-	case errors.As(err, &pathErr):
-		return "cannot read the " + describeFile(uri, pathErr.Path) + ": " + pathErr.Err.Error()
-	case errors.As(err, &dnsErr) && strings.Count(uri, "@") > 1: // the name may be part of the password
+	switch {
+	case errors.As(err, &dnsErr) && strings.Count(uri, "@") > 1: // the host may be part of the password
 		return "the DNS lookup failed (" + dnsErr.Err + "); percent-encode each @ as %40, except the one before the host"
 	case errors.As(err, &dnsErr):
-		return "the DNS lookup of " + cmp.Or(dnsErr.Name, "the host") + " failed (" + dnsErr.Err + "); check the host name, or use mongodb:// for a host without an SRV record"
+		return "the DNS lookup failed (" + dnsErr.Err + "); check the host name, or use mongodb:// for a host without an SRV record"
 	case strings.HasPrefix(text, "scheme"):
 		return "it must start with mongodb:// or mongodb+srv://"
 	case userInfoErrorPattern.MatchString(text):
@@ -47,8 +39,6 @@ func describeURIError(uri string, err error) string {
 		return "a host or port is invalid; the form is USER:PASSWORD@HOST:PORT, with a port from 1 to 65535"
 	case namedOptionPattern.MatchString(text):
 		return namedOptionPattern.ReplaceAllString(text, "invalid value for $1")
-	case option != nil:
-		return "invalid value for " + option[1] + option[2]
 	case strings.Contains(text, "read preference"):
 		return "missing or invalid value for readPreference; only a mode other than primary takes tags or maxStalenessSeconds"
 	case strings.Contains(text, "SASLprepping password"):
@@ -58,26 +48,6 @@ func describeURIError(uri string, err error) string {
 	}
 	text, _, _ = strings.Cut(text, `"`)
 	return strings.TrimRight(text, " :=")
-}
-
-// describeFile returns the option that names a file, and the path unless that may hold part of a password.
-func describeFile(uri, path string) string {
-	name := "file"
-	_, query, _ := strings.Cut(uri[strings.Index(uri, "@")+1:], "?")
-	for option := range strings.SplitSeq(query, "&") {
-		key, value, _ := strings.Cut(option, "=")
-		value, _ = url.QueryUnescape(value)
-		if value == path {
-			name = key
-		}
-	}
-	if strings.Contains(path, "=") {
-		return name + ", whose path contains = (separate options with &)"
-	}
-	if strings.Count(uri, "@") > 1 && strings.Contains(path, "@") {
-		return name
-	}
-	return name + " " + strconv.Quote(path)
 }
 
 // HideAmbiguousHost replaces the text of a connection error if uri has more than one @. If a password contains an unescaped

@@ -13,7 +13,6 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
-// The alternatives in the patterns are for driver 2.11, whose errors differ.
 func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 	t.Parallel()
 	for uri, want := range map[string]string{
@@ -23,17 +22,17 @@ func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 		"mongodb://ann:zq7%40[::1]:1":    "port",
 		"mongodb://ann:%zq7@127.0.0.1":   "percent-encode",
 		"mongodb://127.0.0.1/?tls=maybe": "invalid value for tls",
-		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=/absent/ca.pem":                                   `read the (tlsCAFile "/absent/ca.pem"|TLS CA file): no such file`,
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=/absent/ca.pem":                                   "read the TLS CA file: no such file",
 		"mongodb://ann:zq7@127.0.0.1/?maxPoolSize=zq7":                                            "invalid value for maxPoolSize",
-		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=zq7@127.0.0.1":                                    "read the (tlsCAFile|TLS CA file)",
-		"mongodb://127.0.0.1/?tlsCertificateKeyFilePassword=%zq7":                                 "invalid option value|tlsCertificateKeyFilePassword",
-		"mongodb://127.0.0.1/?authMechanismProperties=AWS_SESSION_TOKENzq7":                       "invalid authMechanism property|authMechanismProperties",
+		"mongodb://ann:zq7@127.0.0.1/?tlsCAFile=zq7@127.0.0.1":                                    "read the TLS CA file",
+		"mongodb://127.0.0.1/?tlsCertificateKeyFilePassword=%zq7":                                 "tlsCertificateKeyFilePassword",
+		"mongodb://127.0.0.1/?authMechanismProperties=AWS_SESSION_TOKENzq7":                       "authMechanismProperties",
 		"mongodb://127.0.0.1/?authMechanism=MONGODB-OIDC&authMechanismProperties=ENVIRONMENT:zq7": "authMechanismProperties",
 	} {
 		err := options.Client().ApplyURI(uri).Validate() // only parses
 		require.Error(t, err, uri)
 		reason := mongox.InvalidURIReason(uri, err)
-		assert.Regexp(t, want, reason, uri)
+		assert.Contains(t, reason, want, uri)
 		require.NotContains(t, reason, "zq", uri)
 	}
 }
@@ -41,7 +40,7 @@ func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 func TestFailedSRVLookupIsExplained(t *testing.T) {
 	t.Parallel()
 	err := fmt.Errorf("error parsing uri: %w", &net.DNSError{Name: "_mongodb._tcp.db.invalid", Err: "no such host"})
-	require.Contains(t, mongox.InvalidURIReason("mongodb+srv://ann:pw@db.invalid", err), "the DNS lookup of _mongodb._tcp.db.invalid failed (no such host)")
+	require.Contains(t, mongox.InvalidURIReason("mongodb+srv://ann:pw@db.invalid", err), "failed (no such host); check the host name")
 	for _, password := range []string{"p@db.invalid/x", "p@db.invalid/?k=v"} {
 		reason := mongox.InvalidURIReason("mongodb+srv://ann:"+password+"@localhost", err)
 		require.Contains(t, reason, "percent-encode")
