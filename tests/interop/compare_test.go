@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,17 +31,22 @@ func nonDefaultFields(t *testing.T, snapshot string) map[string]string {
 	return fields
 }
 
-// canonicalText re-encodes a JSON string with Go's escaping, and returns other values unchanged.
+// canonicalText re-encodes a JSON string with Go's escaping, and changes only the line separators of other values.
 func canonicalText(t *testing.T, text json.RawMessage) string {
 	t.Helper()
 	if text[0] != '"' {
-		return string(text)
+		return escapeLineSeparators(string(text))
 	}
 	var s string
 	require.NoError(t, json.Unmarshal(text, &s))
 	out, err := json.Marshal(s)
 	require.NoError(t, err)
 	return string(out)
+}
+
+// escapeLineSeparators writes U+2028 as an escape, as Go's encoder does even within a json.RawMessage. Python does not.
+func escapeLineSeparators(text string) string {
+	return strings.ReplaceAll(text, "\u2028", `\u2028`)
 }
 
 // requireSameSnapshot checks that two snapshots are exactly equal, except for the ignored fields.
