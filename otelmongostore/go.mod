@@ -2,16 +2,18 @@ module github.com/execstore/mongostore/otelmongostore
 
 go 1.27.0
 
+// Only the tests import the SDK and the Prometheus exporter, but these versions become each user's minimum. SDK v1.48.0 and exporter
+// v0.70.0 remove settings that existing programs may use, such as WithoutUnits and OTEL_GO_X_CARDINALITY_LIMIT.
 require (
 	github.com/execstore/mongostore v0.0.0-20270107230050-14a085fc8932
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.mongodb.org/mongo-driver/v2 v2.11.0
 	go.opentelemetry.io/otel v1.48.0
-	go.opentelemetry.io/otel/exporters/prometheus v0.70.0
+	go.opentelemetry.io/otel/exporters/prometheus v0.69.0
 	go.opentelemetry.io/otel/metric v1.48.0
-	go.opentelemetry.io/otel/sdk v1.48.0
-	go.opentelemetry.io/otel/sdk/metric v1.48.0
+	go.opentelemetry.io/otel/sdk v1.47.0
+	go.opentelemetry.io/otel/sdk/metric v1.47.0
 	go.opentelemetry.io/otel/trace v1.48.0
 	go.uber.org/goleak v1.3.0
 )
