@@ -35,7 +35,7 @@ func describeURIError(uri string, err error) string {
 		return "it must start with mongodb:// or mongodb+srv://"
 	case userInfoErrorPattern.MatchString(text):
 		return "percent-encode @ : / ? and % in the user name and password, such as %40 for @"
-	case strings.HasPrefix(text, "invalid host"):
+	case strings.HasPrefix(text, "invalid host"), strings.HasPrefix(text, "port must"):
 		return "a host or port is invalid; the form is USER:PASSWORD@HOST:PORT, with a port from 1 to 65535"
 	case namedOptionPattern.MatchString(text):
 		return namedOptionPattern.ReplaceAllString(text, "invalid value for $1")
@@ -46,6 +46,7 @@ func describeURIError(uri string, err error) string {
 	case strings.Contains(text, `"ENVIRONMENT"`): // cutting this text at its first quote, as below, would leave no reason
 		return "the authMechanismProperties or the user name do not suit the ENVIRONMENT of MONGODB-OIDC"
 	}
+	text, _, _ = strings.Cut(text, ", got ")
 	text, _, _ = strings.Cut(text, `"`)
 	return strings.TrimRight(text, " :=")
 }

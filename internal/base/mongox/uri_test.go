@@ -18,7 +18,7 @@ func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 	for uri, want := range map[string]string{
 		"":                               "must start with mongodb://",
 		"mongodb:/ann:zq7@127.0.0.1":     "must start with mongodb://",
-		"mongodb://ann:zq7":              "port",
+		"mongodb://ann:zq7":              "USER:PASSWORD@HOST:PORT",
 		"mongodb://ann:zq7%40[::1]:1":    "port",
 		"mongodb://ann:%zq7@127.0.0.1":   "percent-encode",
 		"mongodb://127.0.0.1/?tls=maybe": "invalid value for tls",
@@ -35,6 +35,14 @@ func TestInvalidURIReasonNamesTheCauseWithoutThePassword(t *testing.T) {
 		assert.Contains(t, reason, want, uri)
 		require.NotContains(t, reason, "zq", uri)
 	}
+}
+
+func TestInvalidURIReasonOmitsTheNumbersThatTheDriverPrints(t *testing.T) {
+	t.Parallel()
+	const uri = "mongodb://127.0.0.1/?maxPoolSize=1&minPoolSize=987654"
+	reason := mongox.InvalidURIReason(uri, options.Client().ApplyURI(uri).Validate())
+	require.Contains(t, reason, "minPoolSize")
+	require.NotContains(t, reason, "987654")
 }
 
 func TestFailedSRVLookupIsExplained(t *testing.T) {
