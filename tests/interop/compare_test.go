@@ -44,9 +44,9 @@ func canonicalText(t *testing.T, text json.RawMessage) string {
 	return string(out)
 }
 
-// escapeLineSeparators writes U+2028 as an escape, as Go's encoder does even within a json.RawMessage. Python does not.
+// escapeLineSeparators escapes U+2028 and U+2029, as Go's encoder does even within a json.RawMessage. Python does not.
 func escapeLineSeparators(text string) string {
-	return strings.ReplaceAll(text, "\u2028", `\u2028`)
+	return strings.NewReplacer("\u2028", `\u2028`, "\u2029", `\u2029`).Replace(text)
 }
 
 // requireSameSnapshot checks that two snapshots are exactly equal, except for the ignored fields.
