@@ -23,7 +23,7 @@ COVERAGE  ?= 90
 
 ifeq ($(shell command -v $(GO) 2>/dev/null),)
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-$(error Go not found: install Go 1.27 or newer from https://go.dev/dl, or set GO to its path)
+$(error Go not found: install Go 1.27.5 or newer from https://go.dev/dl, or set GO to its path)
 endif
 endif
 

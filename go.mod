@@ -1,6 +1,6 @@
 module github.com/execstore/mongostore
 
-go 1.27.0
+go 1.27.5
 
 require (
 	github.com/anishathalye/porcupine v1.3.1

@@ -1,6 +1,6 @@
 module github.com/execstore/mongostore/bench
 
-go 1.27.0
+go 1.27.5
 
 require (
 	github.com/execstore/mongostore v0.0.0

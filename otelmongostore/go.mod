@@ -1,6 +1,6 @@
 module github.com/execstore/mongostore/otelmongostore
 
-go 1.27.0
+go 1.27.5
 
 // Only the tests import the SDK and the Prometheus exporter, but these versions become each user's minimum. SDK v1.48.0 and exporter
 // v0.70.0 remove settings that existing programs may use, such as WithoutUnits and OTEL_GO_X_CARDINALITY_LIMIT.

@@ -1,6 +1,6 @@
 module github.com/execstore/mongostore/bench/peers
 
-go 1.27.0
+go 1.27.5
 
 require (
 	github.com/dbos-inc/dbos-transact-golang v1.9.0

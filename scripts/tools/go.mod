@@ -1,7 +1,7 @@
 // Development tools. They are in a module of their own so that users never see them.
 module github.com/execstore/mongostore/scripts/tools
 
-go 1.27.0
+go 1.27.5
 
 tool (
 	golang.org/x/exp/cmd/apidiff

@@ -1,6 +1,6 @@
 module github.com/execstore/mongostore/tests/browser
 
-go 1.27.0
+go 1.27.5
 
 require (
 	github.com/chromedp/cdproto v0.162.8
