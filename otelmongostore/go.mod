@@ -5,7 +5,7 @@ go 1.27.5
 // Only the tests import the SDK and the Prometheus exporter, but these versions become each user's minimum. SDK v1.48.0 and exporter
 // v0.70.0 remove settings that existing programs may use, such as WithoutUnits and OTEL_GO_X_CARDINALITY_LIMIT.
 require (
-	github.com/execstore/mongostore v0.0.0-20270107232801-4ef514b76c2e
+	github.com/execstore/mongostore v0.0.0-20270107234451-f951e68800c4
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.mongodb.org/mongo-driver/v2 v2.11.0
