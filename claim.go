@@ -266,17 +266,26 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 // durable yet, so that such a commit and the claim's write can wait for a majority together. This is safe, because the
 // claim either reads the entries again or takes the lease only if they are still stored. No lease therefore has data of
 // a commit that a failover has undone.
+//
+// On a sharded cluster, a rollback can undo an entry, and another entry can then get its sequence number. A claim that had read the
+// undone entry with a local read could deliver it.
 func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) ([]bson.Raw, error) {
+	routingCtx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	routing, err := s.executions.Routing(routingCtx)
+	if err != nil {
+		return nil, err
+	}
 	find := func(ctx context.Context, query document.Query) ([]bson.Raw, error) {
 		if c.mustWaitForAllShards() {
 			return s.findExecutionDocs(ctx, query)
 		}
-		query.IsLocal = true
+		query.IsLocal = !routing.IsSharded()
 		docs, partial, err := s.pollExecutionDocs(ctx, query)
 		c.skippedShard = c.skippedShard || partial
 		return docs, err
 	}
-	if s.isSharded() { // skip the read-ahead of IDs: every shard would have to run that large query within a poll's short timeout
+	if routing.IsSharded() { // skip the read-ahead of IDs: every shard would have to run that large query within a poll's short timeout
 		return find(ctx, document.DueQuery(s.now(), c.params.Definitions, due))
 	}
 	return c.queuePosition.reader.Read(ctx, find, s.now(), c.params.Definitions, due)

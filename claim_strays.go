@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -16,6 +17,47 @@ import (
 )
 
 // This file releases stray leases: those that a write of this store has taken, but that no worker has received.
+
+// guardLeaseWrite must precede each write that leases the executions with the token. Call end once the write is confirmed, or has been
+// passed to trackTimedOutClaim. If end returns false, no worker may get the leases.
+//
+// After three quarters of the lease, the guard releases each lease that has not been confirmed. A release only has to reach the primary,
+// so it works while the majority lags. The next claim could come too late for that, because every write then takes its whole timeout.
+func (s *Store) guardLeaseWrite(token string, until float64, ids ...string) (end func() (isInTime bool)) {
+	var isDecided atomic.Bool
+	usable := max(secondsToDurationRoundedUp((until-s.now())*3/4), s.claims.lockWait)
+	timer := time.AfterFunc(usable, func() {
+		strayIDs := ids
+		if isDecided.Swap(true) {
+			strayIDs = s.claims.timedOutClaims.trackedIDs(token, ids)
+		}
+		s.sendRelease(token, strayIDs)
+	})
+	return func() bool {
+		if isDecided.Swap(true) {
+			s.claims.trackTimedOutClaim(token, ids...) // the release may have failed, or overtaken the write
+			return false
+		}
+		if len(s.claims.timedOutClaims.trackedIDs(token, ids)) == 0 {
+			timer.Stop()
+		}
+		return true
+	}
+}
+
+// sendRelease releases the leases that have the token. It ignores the outcome, which a later claim finds out.
+func (s *Store) sendRelease(token string, ids []string) {
+	if len(ids) == 0 {
+		return
+	}
+	strays := make([]timedOutClaim, len(ids))
+	for i, id := range ids {
+		strays[i] = timedOutClaim{id, token}
+	}
+	now := s.now()
+	leases, updates := s.newStrayReleases(strays, now)
+	_, _ = s.sendFinishUpdates(mongox.WithPriority(context.Background()), leases, updates, now)
+}
 
 // timedOutClaims remembers the writes that tried to take a lease and timed out: claims, and commits that take the lease
 // for a local relay (see lease_handover.go). The server may still apply such a write, which leaves a stray lease that
@@ -73,6 +115,16 @@ func (l *timedOutClaims) contains(claim timedOutClaim) bool {
 	defer l.mu.Unlock()
 	_, ok := l.tracked[claim]
 	return ok
+}
+
+// trackedIDs returns those of ids whose claim with the token is tracked.
+func (l *timedOutClaims) trackedIDs(token string, ids []string) (tracked []string) {
+	for _, id := range ids {
+		if l.contains(timedOutClaim{id, token}) {
+			tracked = append(tracked, id)
+		}
+	}
+	return tracked
 }
 
 func (l *timedOutClaims) containsExecution(id string) bool {
@@ -155,7 +207,8 @@ func (s *Store) findStrayLeases(
 	}
 	slices.Sort(ids)
 	for _, batch := range mongox.SplitBatches(slices.Compact(ids), estimateIDBytes) {
-		docs, partial, err := s.pollExecutionDocs(ctx, document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly})
+		query := document.Query{Filter: document.AnyID(batch), Fields: document.TokenOnly, IsLocal: true} // a majority may lack the lease
+		docs, partial, err := s.pollExecutionDocs(ctx, query)
 		if err != nil {
 			return nil, false, err
 		}
@@ -211,15 +264,9 @@ func (s *Store) releaseByToken(ctx context.Context, strays []timedOutClaim, isIn
 		ctx, cancel = context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
 		defer cancel()
 	}
-	leases := make([]*Lease, len(strays))
 	now := s.now()
-	for i, claim := range strays {
-		leases[i] = &Lease{ExecutionID: claim.executionID, Token: claim.leaseToken}
-	}
-	// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
-	// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
-	release := newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)
-	_, err := s.finishLeases(ctx, leases, slices.Repeat([]leaseFinishUpdate{release}, len(leases)), now)
+	leases, updates := s.newStrayReleases(strays, now)
+	_, err := s.finishLeases(ctx, leases, updates, now)
 	switch {
 	case err == nil, isDocumentFull(err): // a claim can take over a lease in a full document
 		s.claims.timedOutClaims.forget(strays...)
@@ -227,4 +274,15 @@ func (s *Store) releaseByToken(ctx context.Context, strays []timedOutClaim, isIn
 		s.claims.timedOutClaims.postpone(strays)
 	}
 	return err
+}
+
+func (s *Store) newStrayReleases(strays []timedOutClaim, now float64) ([]*Lease, []leaseFinishUpdate) {
+	leases := make([]*Lease, len(strays))
+	for i, claim := range strays {
+		leases[i] = &Lease{ExecutionID: claim.executionID, Token: claim.leaseToken}
+	}
+	// Releasing a lease must keep the retry times stored in it. A lease has either one retry time, or
+	// separate ones for events and timers. WithSplitLeases makes the update handle both layouts.
+	release := newReleaseUpdate(s.documentRules.WithSplitLeases(), now, nil)
+	return leases, slices.Repeat([]leaseFinishUpdate{release}, len(leases))
 }

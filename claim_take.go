@@ -70,9 +70,9 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 			withoutTimers = append(withoutTimers, c.Lease)
 		}
 	}
-	lease := func(group []*Lease, write func(context.Context, []*Lease, document.ClaimParams) ([]*Lease, error)) {
+	lease := func(group []*Lease, write leaseWrite) {
 		if len(group) > 0 && (err == nil || isClaimInterrupted(err)) {
-			taken, groupErr := write(ctx, group, params)
+			taken, groupErr := s.takeLeases(ctx, group, params, write)
 			leases = append(leases, taken...)
 			err = firstFatalError(err, groupErr)
 		}
@@ -81,6 +81,20 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	lease(withTimers, s.leaseIfEntriesUnchanged)
 	lease(slowPath, s.leaseExecutionsIfStillDue)
 	slices.SortFunc(leases, func(a, b *Lease) int { return order[a.ExecutionID] - order[b.ExecutionID] })
+	return leases, err
+}
+
+// leaseWrite leases those of the candidates that are still due, with the given token.
+type leaseWrite func(ctx context.Context, candidates []*Lease, token string, params document.ClaimParams) ([]*Lease, error)
+
+// takeLeases calls write with a new token, and returns the leases that were confirmed in time.
+func (s *Store) takeLeases(ctx context.Context, candidates []*Lease, params document.ClaimParams, write leaseWrite) ([]*Lease, error) {
+	token := rand.Text()
+	endGuard := s.guardLeaseWrite(token, params.Until, executionIDs(candidates)...)
+	leases, err := write(ctx, candidates, token, params)
+	if !endGuard() {
+		leases = slices.DeleteFunc(leases, func(l *Lease) bool { return l.Token == token })
+	}
 	return leases, err
 }
 
@@ -106,8 +120,7 @@ func executionIDs(leases []*Lease) []string {
 //
 // Without that condition, another relay could deliver and ack the entries between the read and the write, and this
 // relay would deliver them again.
-func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	token := rand.Text()
+func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, token string, params document.ClaimParams) ([]*Lease, error) {
 	now := s.now()
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(read), func(from, to int) (bson.D, any) {
 		entries := document.EmptyEntrySet(to-from, s.claims.claimsMatchByCommit.isAllowed(now))
@@ -138,8 +151,9 @@ func (s *Store) leaseIfEntriesUnchanged(ctx context.Context, read []*Lease, para
 	return read, nil
 }
 
-func (s *Store) leaseExecutionsIfStillDue(ctx context.Context, candidates []*Lease, params document.ClaimParams) ([]*Lease, error) {
-	token := rand.Text()
+func (s *Store) leaseExecutionsIfStillDue(
+	ctx context.Context, candidates []*Lease, token string, params document.ClaimParams,
+) ([]*Lease, error) {
 	now := s.now()
 	update := s.documentRules.ClaimUpdate(now, params, token, document.FullLease)
 	taken, err := s.updateUnlessLocked(ctx, params.Until, len(candidates), func(from, to int) (bson.D, any) {
@@ -195,7 +209,7 @@ func (s *Store) readBackLeases(ctx context.Context, candidates []*Lease, token s
 	switch {
 	case len(rest) == 0:
 	case mongo.IsTimeout(cause) && s.claims.timeoutForLockWaitAndWrite() >= 2*timeout: // a slower server explains the timeout
-		more, err = s.leaseExecutionsIfStillDue(ctx, rest, params)
+		more, err = s.takeLeases(ctx, rest, params, s.leaseExecutionsIfStillDue)
 	case mongo.IsTimeout(cause):
 		more, err = s.claimIfOneIsLocked(ctx, rest, params)
 	case isDocumentFull(cause):
@@ -319,10 +333,18 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 }
 
 // leaseAndReadExecution leases one execution and reads its entries in a single round trip.
-func (s *Store) leaseAndReadExecution(ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize) (*Lease, error) {
+func (s *Store) leaseAndReadExecution(
+	ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize,
+) (l *Lease, err error) {
+	endGuard := s.guardLeaseWrite(token, params.Until, id)
+	defer func() {
+		if !endGuard() {
+			l = nil
+		}
+	}()
 	now := s.now()
 	var doc bson.Raw
-	err := s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
+	err = s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
 			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields).SetHint(document.OnlyID))
 		return err

@@ -45,9 +45,6 @@ func (s *Store) findExecutionDocs(ctx context.Context, q document.Query) ([]bson
 
 // pollExecutionDocs is like findExecutionDocs, but does not wait for an unavailable shard. If partial is true, docs
 // lacks that shard's documents.
-//
-// Behind a router, it ignores q.IsLocal. On a sharded cluster, a rollback can undo an entry, and another entry can then
-// get its sequence number. A claim that had read the undone entry with a local read could deliver it.
 func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs []bson.Raw, partial bool, err error) {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -55,9 +52,12 @@ func (s *Store) pollExecutionDocs(ctx context.Context, q document.Query) (docs [
 	if err != nil {
 		return nil, false, err
 	}
-	q.IsLocal = q.IsLocal && !routing.IsSharded()
+	concern := readConcern(s.cfg)
+	if q.IsLocal {
+		concern = readconcern.Local()
+	}
 	return routing.Poll(ctx, sharding.Poll{
-		Coll: s.executions.Collection, ReadConcern: readConcern(s.cfg).Level, MinTimeout: s.claims.minPollTimeout,
+		Coll: s.executions.Collection, ReadConcern: concern.Level, MinTimeout: s.claims.minPollTimeout,
 		Filter: q.Filter, Fields: q.Fields, Sort: q.Sort, Hint: q.Hint, Skip: q.Skip, Limit: q.Limit,
 		ReadAll: func(ctx context.Context) ([]bson.Raw, error) { return s.findExecutionDocs(ctx, q) },
 	})

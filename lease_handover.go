@@ -27,20 +27,22 @@ type handover struct {
 // applyCommitAndHandOver is like applyCommit, but also takes the lease if it can, and sets a.isHandedOver.
 func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commitAttempt) error {
 	offer := s.offerHandover(h, a)
+	endGuard := func() bool { return true }
 	if offer != nil {
 		defer offer.worker.End()
+		endGuard = s.guardLeaseWrite(a.NewLease.Token, a.NewLease.Until, a.ID)
 	}
 	err := s.applyCommit(ctx, h, a)
+	if err != nil && a.offeredToken != "" && h.commitsWithUnknownOutcome() != nil {
+		s.claims.trackTimedOutClaim(a.offeredToken, a.ID)
+	}
+	isInTime := endGuard()
 	switch {
-	case a.offeredToken == "":
-	case err != nil:
-		if h.commitsWithUnknownOutcome() != nil {
-			s.claims.trackTimedOutClaim(a.offeredToken, a.ID)
-		}
+	case a.offeredToken == "", err != nil:
 	case !a.isConfirmedByReply: // a read or resend has resolved the outcome, so the first send may have stored the lease
 		s.releaseUnusedLease(ctx, a)
 	case a.NewLease != nil:
-		a.isHandedOver = offer.worker.HandOver(s.newHandedOverLease(*h, a, offer))
+		a.isHandedOver = isInTime && offer.worker.HandOver(s.newHandedOverLease(*h, a, offer))
 		if !a.isHandedOver {
 			s.releaseUnusedLease(ctx, a)
 		}

@@ -405,7 +405,7 @@ const (
 
 // notifyDuringCommit notifies other processes before the commit has returned, so that their relays can send a claim
 // while the commit waits for a majority. Call stop when the commit has returned. Behind a router it does nothing,
-// because claims there find only durable commits; see pollExecutionDocs.
+// because claims there find only durable commits; see findDueExecutions.
 func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
 	if !hasEntries || due > a.Now || len(s.relays.all()) > 0 || s.isSharded() {
