@@ -77,11 +77,11 @@ func (s *Store) Insert(ctx context.Context, g GenerationID, cp *Checkpoint) (*Ch
 // add to its load.
 func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, doc bson.Raw) (bson.Raw, error) {
 	began := time.Now()
-	mayBatch := len(doc) <= MaxBatchedCheckpointBytes
+	insert := documentInsert{doc: doc, filter: g.filterByName(name), mayBatch: len(doc) <= MaxBatchedCheckpointBytes}
 	var backoff mongox.Backoff
 	for try := 0; ; try++ {
 		storedBefore := s.storedCount.Load()
-		stored, err := s.tryInsert(ctx, g, name, doc, mayBatch)
+		stored, err := s.tryInsert(ctx, &insert)
 		if err == nil {
 			s.storedCount.Add(1)
 			return stored, nil
@@ -90,7 +90,7 @@ func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, do
 			began = time.Now()
 		}
 		isServerSlow := mongox.IsNotSent(err) || mongo.IsTimeout(err) || mongox.IsOverloaded(err)
-		mayBatch = mayBatch && isServerSlow // any other error may stem from another document of the batch
+		insert.mayBatch = insert.mayBatch && isServerSlow // any other error may stem from another document of the batch
 		isRejected := !mongox.IsOutcomeUnknown(err) && !mongox.IsNotSent(err)
 		if isRejected || time.Since(began) > insertRetryPeriod || !backoff.Wait(ctx, err, insertRetryDelay(try)) {
 			return nil, err
@@ -98,19 +98,31 @@ func (s *Store) insertDocument(ctx context.Context, g GenerationID, name any, do
 	}
 }
 
-// tryInsert tries once to insert doc, and returns the document that is stored under the name. If the name is taken, tryInsert reads the
+// documentInsert is the state of insertDocument between its tries.
+type documentInsert struct {
+	doc         bson.Raw
+	filter      bson.D // matches the document with doc's name
+	mayBatch    bool
+	isNameTaken bool // a reply has shown that a document has the name, so only that document is still unknown
+}
+
+// tryInsert tries once to insert the document, and returns the one that is stored under its name. If the name is taken, tryInsert reads the
 // existing document with an update that changes nothing. Unlike a find, that update waits until the document is durable.
-func (s *Store) tryInsert(ctx context.Context, g GenerationID, name any, doc bson.Raw, mayBatch bool) (bson.Raw, error) {
+func (s *Store) tryInsert(ctx context.Context, insert *documentInsert) (bson.Raw, error) {
 	opCtx, cancel := s.support.WithOpTimeout(ctx)
 	defer cancel()
 	send := batch.Inserts{Coll: s.Coll}.SendOne
-	if mayBatch {
+	if insert.mayBatch {
 		send = s.inserts.Do
 	}
-	if inserted, err := send(opCtx, doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
-		return doc, err
+	if !insert.isNameTaken {
+		if inserted, err := send(opCtx, insert.doc); inserted || err != nil && !mongo.IsDuplicateKeyError(err) {
+			return insert.doc, err
+		}
 	}
-	return s.Coll.FindOneAndUpdate(opCtx, g.filterByName(name), rawbson.NoChange())
+	stored, err := s.Coll.FindOneAndUpdate(opCtx, insert.filter, rawbson.NoChange())
+	insert.isNameTaken = !errors.Is(err, mongo.ErrNoDocuments) // a failover or a deletion can remove the existing document
+	return stored, err
 }
 
 // ErrResultReplaced means that another process stored its checkpoint for a step first, but this process has already passed its own result
