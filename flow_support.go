@@ -216,7 +216,10 @@ func (f flowSupport) CheckRun(ctx context.Context, run Execution) (hook.RunState
 		return hook.RunState{}, err
 	}
 	_, isPaused := document.PausedSince(doc)
-	return hook.RunState{HasChanged: !h.cachedDocumentState().Describes(doc), IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token}, nil
+	version, _ := rawbson.WholeNumber(doc.Lookup("version"))
+	return hook.RunState{
+		HasChanged: !h.cachedDocumentState().Describes(doc), Version: version, IsPaused: isPaused, LeaseToken: document.LeaseOf(doc).Token,
+	}, nil
 }
 
 // LoadCurrent is like Load, but never returns stale data during a failover. It costs a majority write.

@@ -251,6 +251,22 @@ func (q *queue) inspect(ctx context.Context, id string) (*run, *mongostore.Inspe
 	return r, stored, err
 }
 
+// inspectLatest is like inspect, but its result has every commit that had reached the primary before the call.
+func (q *queue) inspectLatest(ctx context.Context, id string) (r *run, stored *mongostore.Inspection, _ error) {
+	latest, err := q.leases.CheckRun(ctx, &run{Header: mongostore.Header{ID: id}})
+	if err != nil {
+		return nil, nil, err
+	}
+	err = q.confirmIfEnded(ctx, id, func() (err error) {
+		r, stored, err = q.inspect(ctx, id)
+		if err == nil && stored.Summary.Version < latest.Version {
+			return errOtherState
+		}
+		return err
+	})
+	return r, stored, ignoreErrUnchanged(err)
+}
+
 func decodeRun(id string, snapshot []byte) (*run, error) {
 	var r *run
 	switch err := json.Unmarshal(snapshot, &r); {

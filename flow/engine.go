@@ -466,17 +466,22 @@ func (q *queue) update(ctx context.Context, id string, change func(*run, *mongos
 func (q *queue) updateInto(
 	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
 ) error {
-	return q.confirmIfEnded(ctx, id, func() error {
-		var before []ticket
-		res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
-			before = r.Tickets
-			return r.applyExternalChange(func() error { return change(r, ch) })
-		})
-		if !res.Deduplicated {
-			q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
-		}
-		return err
+	return q.confirmIfEnded(ctx, id, func() error { return q.tryUpdateInto(ctx, id, r, opts, change) })
+}
+
+// tryUpdateInto is like updateInto, but leaves it to the caller to confirm an end.
+func (q *queue) tryUpdateInto(
+	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
+) error {
+	var before []ticket
+	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
+		before = r.Tickets
+		return r.applyExternalChange(func() error { return change(r, ch) })
 	})
+	if !res.Deduplicated {
+		q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
+	}
+	return err
 }
 
 // applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so

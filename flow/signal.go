@@ -33,13 +33,14 @@ func (e *Engine) Signal(ctx context.Context, id, name string, payload any, key s
 	if err != nil {
 		return err
 	}
-	return e.sendSignal(ctx, id, new(run), s, key, func() error { return nil })
+	return e.confirmIfEnded(ctx, id, func() error { return e.trySendSignal(ctx, id, new(run), s, key, func() error { return nil }) })
 }
 
-// sendSignal loads a run into r, calls prepare, and commits r with the signal. It only loads the run if key is a duplicate.
-func (e *Engine) sendSignal(ctx context.Context, id string, r *run, s signal, key string, prepare func() error) error {
+// trySendSignal loads a run into r, calls prepare, and commits r with the signal. It only loads the run if key is a duplicate. The caller
+// must confirm an end.
+func (e *Engine) trySendSignal(ctx context.Context, id string, r *run, s signal, key string, prepare func() error) error {
 	var dropped []signal
-	err := e.updateInto(ctx, id, r, mongostore.UpdateOptions{EventID: key}, func(r *run, ch *mongostore.Changes) (err error) {
+	err := e.tryUpdateInto(ctx, id, r, mongostore.UpdateOptions{EventID: key}, func(r *run, ch *mongostore.Changes) (err error) {
 		if err := prepare(); err != nil {
 			return err
 		}

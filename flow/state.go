@@ -117,7 +117,8 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	}
 	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() || runformat.IsFinished(r.Status) })
 	defer unregister()
-	sent, err := e.sendRequest(ctx, w, id, s, key)
+	sent := new(run)
+	err = ignoreErrUnchanged(e.confirmIfEnded(ctx, id, func() error { return e.trySendRequest(ctx, w, sent, s, key) }))
 	r := sent
 	if err == nil && sent.mayYetAnswer(name, key) {
 		load := func() (*run, error) { return e.loadShared(ctx, id) }
@@ -133,22 +134,21 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	return e.decodeStored(id, "reply", r.requestWithKey(key).Reply, reply)
 }
 
-// sendRequest stores a request unless the run knows its key. This engine sends one request at a time to each run, because concurrent
-// commits would conflict.
-func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s signal, key string) (*run, error) {
+// trySendRequest stores a request unless the run knows its key, and leaves the stored run in r. This engine sends one request at a time to
+// each run, because concurrent commits would conflict. The caller confirms an end afterwards, so that no other request waits for that.
+func (e *Engine) trySendRequest(ctx context.Context, w *runWaiter, r *run, s signal, key string) error {
 	select {
 	case w.sendTurn <- struct{}{}:
 		defer func() { <-w.sendTurn }()
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-	r := new(run)
-	err := e.sendSignal(ctx, id, r, s, key, func() error {
+	err := e.trySendSignal(ctx, w.runID, r, s, key, func() error {
 		if r.requestWithKey(key).Key != "" { // a request can remain after its key has left the 1,000 keys that deduplicate signals
 			return errUnchanged
 		}
 		if len(r.UnansweredRequests()) >= maxUnreadSignals && !runformat.IsFinished(r.Status) {
-			return fmt.Errorf("%w: run %q has %d unanswered requests", ErrTooManySignals, id, maxUnreadSignals)
+			return fmt.Errorf("%w: run %q has %d unanswered requests", ErrTooManySignals, r.ID, maxUnreadSignals)
 		}
 		r.Requests = append(r.Requests, request{Key: key, Name: s.Name, Signal: r.LastSignal + 1})
 		return nil
@@ -156,7 +156,7 @@ func (e *Engine) sendRequest(ctx context.Context, w *runWaiter, id string, s sig
 	if errors.Is(err, mongostore.ErrConflict) { // Update returns its last conflict if ctx ends
 		err = cmp.Or(ctx.Err(), err)
 	}
-	return r, ignoreErrUnchanged(err)
+	return err
 }
 
 // isNewerThan reports whether r is a later state of the run than other. Ask uses it to ignore a stale read, which may lack its request. It

@@ -30,6 +30,7 @@ type runView struct {
 	readAt                   time.Time  // when the latest read of the run began, by Config.Clock
 	readAtSystemTime         time.Time
 	wasReadBeforeCheckpoints bool // the run has not been read again since its checkpoints were loaded
+	hasEnded                 bool // a reload has returned ErrRunEnded
 	hasResetCrashCount       bool
 	mayHaveResetCrashCount   bool // like hasResetCrashCount, but also set if the commit's outcome is unknown
 }
@@ -37,11 +38,13 @@ type runView struct {
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
 const maxSnapshotAge = time.Second
 
-// recentRun returns the run, which the caller must not change. It reads the run again if the last read is old, or
-// began before notBefore.
+// recentRun returns the run, which the caller must not change. It reads the run again if the last read is old. Unless notBefore is zero,
+// the result has every commit that had reached the primary by then. The activation's first load does not prove that, because it reads
+// from a majority.
 func (v *runView) recentRun(notBefore time.Time) (*run, error) {
 	return v.refreshIf(func() bool {
-		return v.readAt.Before(notBefore) || max(v.activation.now().Sub(v.readAt), time.Since(v.readAtSystemTime)) > maxSnapshotAge
+		mayLackCommit := !notBefore.IsZero() && (v.readAt.Before(notBefore) || v.wasReadBeforeCheckpoints)
+		return mayLackCommit || max(v.activation.now().Sub(v.readAt), time.Since(v.readAtSystemTime)) > maxSnapshotAge
 	})
 }
 
@@ -62,12 +65,15 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	if !isStale() {
 		return v.run, nil
 	}
+	if v.hasEnded { // each waiting branch would otherwise confirm the end again, one after the other
+		return nil, runlog.ErrRunEnded
+	}
 	a := v.activation
 	now := a.now()
 	began := time.Now()
 	state, err := retryTransientValue(a, func() (hook.RunState, error) { return a.leases.CheckRun(a.ctx, v.run) })
 	if err == nil && state.HasChanged {
-		err = v.reloadLocked(a.ctx)
+		err = v.reloadAfterCheckLocked(a.ctx, state.Version)
 	}
 	if err != nil {
 		return nil, err
@@ -84,25 +90,35 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	return v.run, nil
 }
 
+// reloadLocked loads the run after a conflict. The failed commit has already waited until a load can see the conflicting one.
 func (v *runView) reloadLocked(ctx context.Context) error {
+	return v.loadLocked(ctx, func(r *run) bool { return r.Version < v.run.Version })
+}
+
+// reloadAfterCheckLocked loads the run after a check has found another version on the primary, which a lagging majority lacks. If that
+// version is not higher than the cached one, the run has been deleted, so no version of it is recent enough.
+func (v *runView) reloadAfterCheckLocked(ctx context.Context, seenVersion int64) error {
+	return v.loadLocked(ctx, func(r *run) bool { return r.Version < seenVersion || seenVersion <= v.run.Version })
+}
+
+// loadLocked replaces the cached run. If an ordinary load may be stale, it waits for a current one.
+func (v *runView) loadLocked(ctx context.Context, isStale func(*run) bool) error {
 	a := v.activation
 	r := new(run)
 	err := a.retryTransient(ctx, func() error { return a.runs.Load(ctx, a.initial.ID, r) })
 	// A new primary may not show the run yet. ErrRunEnded would then ack the wake event, and leave an unfinished run stuck.
-	if errors.Is(err, mongostore.ErrNotFound) || err == nil && (r.Version < v.run.Version || r.Generation != a.initial.Generation) {
+	if errors.Is(err, mongostore.ErrNotFound) || err == nil && (isStale(r) || r.Generation != a.initial.Generation) {
 		err = a.retryTransient(ctx, func() error { return a.leases.LoadCurrent(ctx, a.initial.ID, r) })
 	}
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
-		return runlog.ErrRunEnded
+		return v.endLocked()
 	case err != nil:
 		return err
 	case r.Version < v.run.Version: // with a write concern below majority, the read may still be stale
 		return fmt.Errorf("flow: run %q was deleted and started again, or the server is stale", a.initial.ID)
 	case !r.isUnfinishedIn(a.initial.Generation):
-		a.interruptions.interruptAttempts(runlog.ErrRunEnded)
-		return runlog.ErrRunEnded
+		return v.endLocked()
 	}
 	v.run = r
 	if r.Cancel {
@@ -110,6 +126,12 @@ func (v *runView) reloadLocked(ctx context.Context) error {
 	}
 	a.branches.wakeParked()
 	return nil
+}
+
+func (v *runView) endLocked() error {
+	v.hasEnded = true
+	v.activation.interruptions.interruptAttempts(runlog.ErrRunEnded)
+	return runlog.ErrRunEnded
 }
 
 // latest returns the run as last read, however long ago.
@@ -143,6 +165,9 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 		mustCommit, resetsCrashCount, err := change(&r)
 		if err != nil || !mustCommit {
 			return err
+		}
+		if v.hasEnded {
+			return runlog.ErrRunEnded
 		}
 		v.mayHaveResetCrashCount = v.mayHaveResetCrashCount || resetsCrashCount
 		r.recordNoWaitingStepBegan(a.event.Attempt)

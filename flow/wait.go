@@ -368,7 +368,7 @@ func (c *Context) isChildReady(r *run, w waitCall, ch childRef, isLate func(time
 	c.stopIf(err)
 	var inspection *mongostore.Inspection
 	stored, err := retryTransientValue(a, func() (stored *run, err error) {
-		stored, inspection, err = q.inspect(a.ctx, ch.idAndQueue.Child)
+		stored, inspection, err = q.inspectLatest(a.ctx, ch.idAndQueue.Child)
 		return stored, err
 	})
 	if errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrDamaged) {

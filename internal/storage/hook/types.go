@@ -39,7 +39,8 @@ type Leased[Summary, Entry any] struct {
 
 // RunState is the part of a run's document that can be read without its snapshot.
 type RunState struct {
-	HasChanged bool // the run was committed or deleted since it was loaded
+	HasChanged bool  // the run was committed or deleted since it was loaded
+	Version    int64 // 0 if the run does not exist; a majority may not have this version yet
 	IsPaused   bool
 	LeaseToken string // empty if nobody holds the lease
 }
