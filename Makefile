@@ -182,7 +182,7 @@ test/large: .bin/quick-complete.json ## run all tests that make test skips or ru
 	@$(MAKE) --no-print-directory test PKGS= TESTFLAGS=
 
 .PHONY: test/other
-test/other: ## run the model test, and test the examples, the docs, earlier releases, harel and the test tools; needs Python and the git history
+test/other: ## run the model test, and test the examples, the docs, compatibility, harel and the test tools; needs Python and the git history
 	@$(TOOLS)
 	@$(WITHMONGO) -memory -- $(DEFER_ELECTIONS) $(TEST) other -timeout 30m -p $(PROGRAMS) -parallel 4 $(TESTFLAGS) $(or $(PKGS),$(OTHER_PKGS))
 	@$(call run_elections,other,$(TESTFLAGS))

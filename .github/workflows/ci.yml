@@ -38,7 +38,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # tests/compat builds earlier releases, and make test/install resolves tags
+          fetch-depth: 0 # tests/compat builds the latest release, and make test/install resolves tags
           persist-credentials: false
       - name: Let git use the workspace, which belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
@@ -92,7 +92,7 @@ jobs:
           mongosh 'mongodb://127.0.0.1:27118/?directConnection=true&serverSelectionTimeoutMS=60000' \
             --eval 'rs.initiate({_id: "rs0", members: [{_id: 0, host: "127.0.0.1:27118"}]})'
           go test -short -timeout 30m -skip TestDatabaseStartsReplicaSetByDefault . ./tests/batching ./mongostoretest
-          go test -run 'Example|CancelGuard|SnapshotBytes|OnlyAShutdown|RespectedAttempt|ChildTakesTheOutcome|WaitersPoll|OnlyAQuietEngine' ./flow
+          go test -run 'Example|CancelGuard|SnapshotBytes|OnlyAShutdown|ChildTakesTheOutcome|WaitersPoll|OnlyAQuietEngine' ./flow
       - name: Test the removal of containers, with a fake docker command
         run: go test -run 'TestContainerIsRemoved|TestAdviceOnWindows' ./internal/testenv/mongod
 

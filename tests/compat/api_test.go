@@ -1,11 +1,10 @@
 package compat
 
 import (
-	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,45 +12,28 @@ import (
 	"github.com/execstore/mongostore/tests/compat/release"
 )
 
-// TestAPI fails if apidiff finds an incompatible change in a public package since any release.
+// TestAPI fails if apidiff finds an incompatible change in a public package since the latest release.
 func TestAPI(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	var (
-		once       sync.Once // shared by all releases, because loading a module takes seconds
-		apidiff    string
-		current    map[string]string
-		currentDir = t.TempDir()
-	)
-	forEachRelease(t, "executions.json", func(t *testing.T, dir string) {
-		source := b.source(t, filepath.Base(dir))
-		once.Do(func() {
-			apidiff = runInDir(t, filepath.Join(moduleRoot, "scripts", "tools"), "go", "tool", "-n", "apidiff")
-			current = exportAPI(t, apidiff, moduleRoot, currentDir)
-		})
-		require.NotEmpty(t, current, "another subtest has failed to export the current API")
-		for path, released := range exportAPI(t, apidiff, source, t.TempDir()) {
-			require.Contains(t, current, path)
-			for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current[path])) {
-				t.Errorf("%s %s", path, change)
-			}
+	source := b.source(t, latestRelease)
+	apidiff := runInDir(t, filepath.Join(moduleRoot, "scripts", "tools"), "go", "tool", "-n", "apidiff")
+	for _, module := range []string{".", "otelmongostore"} {
+		released := exportAPI(t, apidiff, source, module)
+		current := exportAPI(t, apidiff, moduleRoot, module)
+		for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current)) {
+			t.Errorf("module in %q: %s", module, change)
 		}
-	})
+	}
 }
 
-// exportAPI writes the API of each module under root to a file in dir, and returns the files by module path.
-func exportAPI(t *testing.T, apidiff, root, dir string) map[string]string {
+// exportAPI writes the API of the module in a directory under root to a file, and returns the file's path.
+func exportAPI(t *testing.T, apidiff, root, dir string) string {
 	t.Helper()
-	files := map[string]string{}
-	for _, module := range []string{".", "otelmongostore"} {
-		if _, err := os.Stat(filepath.Join(root, module)); os.IsNotExist(err) {
-			continue // the module was added after this release
-		}
-		path := filepath.Join("github.com/execstore/mongostore", module)
-		files[path] = filepath.Join(dir, filepath.Base(path))
-		require.NoError(t, release.ExportAPI(t.Context(), apidiff, filepath.Join(root, module), path, files[path]))
-	}
-	return files
+	file := filepath.Join(t.TempDir(), "api")
+	module := path.Join("github.com/execstore/mongostore", dir)
+	require.NoError(t, release.ExportAPI(t.Context(), apidiff, filepath.Join(root, dir), module, file))
+	return file
 }
 
 // runInDir runs a command in dir and returns its standard output. It fails the test if the command fails.

@@ -19,9 +19,8 @@ const (
 	// workingTree stands for the current code in place of a commit.
 	workingTree = "current"
 
-	peerPackage, flowPeerPackage, limitsPeerPackage = "tests/compat/peer", "tests/compat/flowpeer", "tests/compat/limitspeer"
-
-	strictPeerPackage = "tests/compat/strictpeer"
+	peerPackage     = "tests/compat/peer"
+	flowPeerPackage = "tests/compat/flowpeer"
 )
 
 // builds holds the sources and programs that the tests share. Go's build cache is keyed by directory, so each further copy of a
@@ -73,13 +72,12 @@ func (b *builds) source(t *testing.T, commit string) string {
 	if commit == workingTree {
 		return moduleRoot
 	}
-	mongotest.SkipIfShort(t, "compiles an earlier release")
+	mongotest.SkipIfShort(t, "compiles the latest release")
 	dir, err := b.createOnce(commit, func(dir string) error {
 		if err := os.Mkdir(dir, 0o755); err != nil {
 			return err
 		}
-		return release.Source(t.Context(), commit, dir,
-			peerPackage, flowPeerPackage, limitsPeerPackage, strictPeerPackage, "tests/compat/workflows")
+		return release.Source(t.Context(), commit, dir, peerPackage, flowPeerPackage, "tests/compat/workflows")
 	})
 	if errors.Is(err, release.ErrNoHistory) {
 		t.Skipf("commit %s cannot be built: %v", commit, err)

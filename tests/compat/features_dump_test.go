@@ -10,7 +10,10 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-const limitsCollection = "flow__limits_executions"
+const (
+	runsCollection   = "flow_executions"
+	limitsCollection = "flow__limits_executions"
+)
 
 // dumpedFeatures has, by collection and ID, a part of each snapshot that the features database must hold. Without this check, a
 // fixture could miss its state and still reach its end. docs/storage-format.md#workflows describes the members.

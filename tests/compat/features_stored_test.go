@@ -79,7 +79,7 @@ var storedStream = []stored.Item{
 	{Position: 5, Attempt: 5, Step: "answer", Value: "yes"},
 }
 
-// TestStoredFeatures reads the limits, streams, schedules and runs of each release since 61f9772, and continues them to their ends.
+// TestStoredFeatures reads the limits, streams, schedules and runs that a release has stored, and continues them to their ends.
 func TestStoredFeatures(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, "features.json", func(t *testing.T, dir string) {

@@ -90,12 +90,24 @@ func requireNewEffects(t *testing.T, app *wf.App, before map[string]wf.StepLog) 
 			performed[id] = strings.TrimSpace(performed[id] + " " + name)
 		}
 		if step == "rewound tax" || step == "rewound ship" {
-			requireRepeatedIfDropped(t, before[step], logs[step], true)
+			requireRepeatedWithNewKey(t, before[step], logs[step])
 		} else {
 			require.NoError(t, checkStepLog(logs[step], []string{stored.CrashedProcess}))
 		}
 	}
 	return performed
+}
+
+// requireRepeatedWithNewKey checks that a step which a rewind has dropped was performed once more, under another idempotency key.
+func requireRepeatedWithNewKey(t *testing.T, before, after wf.StepLog) {
+	t.Helper()
+	added := after.Attempts[len(before.Attempts):]
+	if after.Kind == "transaction" { // it may run again after a transient error
+		require.Equal(t, 2, after.LedgerEntries, after.ID)
+		added = slices.Compact(added)
+	}
+	require.Len(t, added, 1, after.ID)
+	require.NotEqual(t, before.Attempts[0].IdempotencyKey, added[0].IdempotencyKey, after.ID)
 }
 
 // requireLastAttemptsStored checks that no step of run was attempted after its checkpoint.

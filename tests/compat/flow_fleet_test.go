@@ -23,7 +23,7 @@ import (
 // version returns the name of the process whose turn has the number n.
 func version(n int) string { return []string{"old", "new"}[n%2] }
 
-// fleet is a process of a release and one of the current code on one database, with the scenarios in progress.
+// fleet is a process of the latest release and one of the current code on one database, with the scenarios in progress.
 // Their clocks move only with setClocks.
 type fleet struct {
 	t       *testing.T
@@ -43,12 +43,12 @@ type scenarioRun struct {
 	nextSender int
 }
 
-func startFleet(t *testing.T, oldProgram string, step flow.StepOptions, configure func(*flow.Options)) *fleet {
+func startFleet(t *testing.T, oldProgram string, step flow.StepOptions) *fleet {
 	server := mongotest.ReplicaSet(t)
 	_, database := server.Database(t)
 	watch := leasewatch.New()
 	client := server.Client(t, options.Client().SetMonitor(watch.Monitor()))
-	current, err := wf.NewProcess(client, database, "new", step, configure)
+	current, err := wf.NewProcess(client, database, "new", step)
 	require.NoError(t, err)
 	for _, engine := range current.Engines {
 		admin.ForStore(engine.Store()).ExtendClaimTimeout() // a claim that times out can fail a drain, or leave a lease that never expires
@@ -144,23 +144,4 @@ func (f *fleet) requireEnds() map[string]wf.StepLog {
 	}
 	requireOnlyScheduleIsPending(t, f.current.App)
 	return requireEffectsOnce(t, f.current.App)
-}
-
-func (f *fleet) drain(process string) { f.do(process, wf.Command{Verb: "drain"}) }
-
-func (f *fleet) signal(process, id string) {
-	f.do(process, wf.Command{Verb: "signal", Run: id, Name: "go", Payload: "now"})
-}
-
-// requireState checks stateOf for a run of the first queue.
-func (f *fleet) requireState(id, want string) {
-	f.t.Helper()
-	run, err := f.current.Read(f.t.Context(), "", id)
-	require.NoError(f.t, err)
-	require.Equal(f.t, want, stateOf(run), id)
-}
-
-func (f *fleet) requireAttempts(step string, processes ...string) {
-	f.t.Helper()
-	require.Equal(f.t, processes, processesOf(f.stepLogs()[step]), step)
 }

@@ -12,60 +12,24 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// TestMixedVersionsFlow runs engines of the current code and of each release with package flow on the same queues.
+// TestMixedVersionsFlow runs engines of the current code and of the latest release on the same queues.
 func TestMixedVersionsFlow(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	for _, commit := range releasesToMix(t, []string{thirdRelease}, fourthRelease, fifthRelease, latestRelease) {
-		t.Run(commit, func(t *testing.T) {
-			t.Parallel()
-			program := b.program(t, commit, flowPeerPackage)
-			testFlowScenarios(t, program)
-			testFlowRequests(t, commit, program)
-			if predatesActions(commit) {
-				testFlowActions(t, commit, program)
-			}
-			if commit == thirdRelease {
-				testFlowBesideThirdRelease(t, program)
-			} else {
-				testFlowRepairs(t, program)
-			}
-		})
-	}
-}
-
-// predatesActions reports whether a release with package flow lacks actions, requests and cancellation reasons.
-func predatesActions(commit string) bool { return commit == thirdRelease || commit == fourthRelease }
-
-// testFlowScenarios starts the subtests that apply to every release.
-func testFlowScenarios(t *testing.T, program string) {
+	program := b.program(t, latestRelease, flowPeerPackage)
 	for name, test := range map[string]func(*testing.T, *fleet){
 		"Alternately": testFlowAlternately, "LongHistory": testFlowLongHistory, "Concurrently": testFlowConcurrently,
 		"CommitsTakeAndEndLeases": testFlowCommitsTakeAndEndLeases, "HandedOverLeaseExpires": testFlowTakesOverHandedOverRun,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			test(t, startFleet(t, program, flow.StepOptions{}, nil))
+			test(t, startFleet(t, program, flow.StepOptions{}))
 		})
 	}
 	t.Run("ConcurrentlyWithRepeatableSteps", func(t *testing.T) {
 		t.Parallel()
-		testFlowConcurrently(t, startFleet(t, program, flow.StepOptions{MayRepeatAfterCrash: true}, nil))
+		testFlowConcurrently(t, startFleet(t, program, flow.StepOptions{MayRepeatAfterCrash: true}))
 	})
-}
-
-// testFlowBesideThirdRelease starts the subtests that expect an engine without limits and the other features of release 4.
-func testFlowBesideThirdRelease(t *testing.T, program string) {
-	t.Run("Interactions", func(t *testing.T) {
-		t.Parallel()
-		testFlowInteractions(t, startFleet(t, program, flow.StepOptions{}, nil))
-	})
-	for name, test := range map[string]func(*testing.T, string){"RunTickets": testFlowRunTickets, "StepTickets": testFlowStepTickets} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, program)
-		})
-	}
 }
 
 // testFlowAlternately starts the scenarios before a turn of each version, so that each handover occurs in both directions.

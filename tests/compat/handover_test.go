@@ -44,7 +44,7 @@ type peerLedger struct {
 	Entries []string `json:"entries"`
 }
 
-// handoverProcess is a running, idle relay of the current code, beside a peer of an old release.
+// handoverProcess is a running, idle relay of the current code, beside a peer of the latest release.
 type handoverProcess struct {
 	t      *testing.T
 	store  *mongostore.Store

@@ -1,5 +1,5 @@
-// Package compat checks the code against earlier releases: their API, command, monitor and stored
-// data. tests/README.md#adding-a-release says how to add a release.
+// Package compat checks that the code opens the stored data of every release. It also checks the API, the command, the monitor and a
+// rolling deploy against the latest release. tests/README.md#adding-a-release says how to add a release.
 package compat
 
 import (
@@ -16,6 +16,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/tests/compat/stored"
 )
+
+// latestRelease is the commit of the only release whose programs and processes must keep working.
+const latestRelease = "6a6e5e4"
 
 func TestMain(m *testing.M) { mongotest.Main(m) }
 

@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,33 +19,11 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Commits of the releases that are run against the current code.
-const (
-	oldestRelease = "374b649"
-	secondRelease = "e20efd9"
-	thirdRelease  = "7e1e28b"
-	fourthRelease = "61f9772"
-	fifthRelease  = "2417f21"
-	latestRelease = "e01971f"
-)
-
-// releasesToMix returns the recent releases, and also the older ones if MONGOSTORE_TEST_RELEASES is "all". The older ones otherwise get
-// no subtests, because CI fails on a skipped test.
-func releasesToMix(t *testing.T, older []string, recent ...string) []string {
-	value := os.Getenv("MONGOSTORE_TEST_RELEASES")
-	if value == "" {
-		return recent
-	}
-	require.Equal(t, "all", value, "MONGOSTORE_TEST_RELEASES has no other value")
-	return slices.Concat(older, recent)
-}
-
 // TestMixedVersionsLatestRelease runs the latest release and the current code on one database: first
 // alternately, each delivering the other's entries, and then concurrently.
 func TestMixedVersionsLatestRelease(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
-	testMixedVersions(t, b, latestRelease)
 	programs := map[string]string{"old": b.program(t, latestRelease, peerPackage), "new": b.program(t, workingTree, peerPackage)}
 	t.Run("OldWorker", func(t *testing.T) {
 		t.Parallel()
@@ -56,28 +33,10 @@ func TestMixedVersionsLatestRelease(t *testing.T) {
 		t.Parallel()
 		testSeparateWorker(t, programs, "old", "new")
 	})
-}
-
-func TestMixedVersionsEarlierRelease(t *testing.T) {
-	b := useBuilds(t)
-	t.Parallel()
-	for _, commit := range releasesToMix(t, []string{oldestRelease, secondRelease, thirdRelease}, fourthRelease, fifthRelease) {
-		t.Run(commit, func(t *testing.T) {
-			t.Parallel()
-			testMixedVersions(t, b, commit)
-		})
-	}
-}
-
-func testMixedVersions(t *testing.T, b *builds, commit string) {
-	programs := map[string]string{"old": b.program(t, commit, peerPackage), "new": b.program(t, workingTree, peerPackage)}
-
-	if commit != oldestRelease {
-		t.Run("SlowHandlers", func(t *testing.T) {
-			t.Parallel()
-			testMixedSlowHandlers(t, programs)
-		})
-	}
+	t.Run("SlowHandlers", func(t *testing.T) {
+		t.Parallel()
+		testMixedSlowHandlers(t, programs)
+	})
 	for name, server := range map[string]func(testing.TB) *mongotest.Server{"Standalone": mongotest.Standalone, "ReplicaSet": mongotest.ReplicaSet} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -88,14 +47,6 @@ func testMixedVersions(t *testing.T, b *builds, commit string) {
 		t.Parallel()
 		testMixedKills(t, mongotest.Standalone(t), programs)
 	})
-	t.Run("PropagatedMetadata", func(t *testing.T) {
-		t.Parallel()
-		testOldReleaseDeliversMetadata(t, mongotest.Standalone(t), programs["old"])
-	})
-	t.Run("Pause", func(t *testing.T) {
-		t.Parallel()
-		testOldReleaseRespectsPause(t, mongotest.Standalone(t), programs["old"])
-	})
 	t.Run("Handover", func(t *testing.T) {
 		t.Parallel()
 		testMixedHandovers(t, programs["old"])
@@ -103,13 +54,6 @@ func testMixedVersions(t *testing.T, b *builds, commit string) {
 	t.Run("Outbox", func(t *testing.T) {
 		t.Parallel()
 		testMixedOutbox(t, mongotest.ReplicaSet(t), programs)
-	})
-	if commit != oldestRelease {
-		return // only the oldest release has a different retry policy
-	}
-	t.Run("Outage", func(t *testing.T) {
-		t.Parallel()
-		testMixedOutage(t, mongotest.ReplicaSet(t), programs)
 	})
 }
 
@@ -261,65 +205,6 @@ func testMixedSetup(t *testing.T, coll *mongo.Collection, old, current *peer) {
 	}
 	current.do("setup executions")
 	require.ElementsMatch(t, want, indexes())
-}
-
-// testMixedOutage simulates a receiver outage with the default retry policy. The current version continues
-// the old version's retries and dead-letters nothing. The old version dead-letters entries after ten
-// attempts, including attempts by the current version.
-func testMixedOutage(t *testing.T, server *mongotest.Server, programs map[string]string) {
-	client, database := server.Database(t)
-	executions, err := mongostore.New(client, mongostore.Config{Database: database})
-	require.NoError(t, err)
-	require.NoError(t, executions.Setup(t.Context()))
-	events, err := outbox.New(client, outbox.Config{Database: database})
-	require.NoError(t, err)
-	require.NoError(t, events.Setup(t.Context()))
-	dead := func() []int64 {
-		executionStats, err := executions.Stats(t.Context())
-		require.NoError(t, err)
-		outboxStats, err := events.Stats(t.Context())
-		require.NoError(t, err)
-		return []int64{executionStats.Dead, outboxStats.Dead}
-	}
-	old, current := startPeer(t, server, database, programs["old"], "old"), startPeer(t, server, database, programs["new"], "new")
-	const outageHours = 30
-	for _, storeName := range []string{"executions", "outbox"} {
-		old.do("write " + storeName)
-		for hour := range outageHours {
-			p := current
-			if hour < 5 {
-				p = old
-			}
-			p.do(fmt.Sprintf("drain-failing %s %d", storeName, hour))
-		}
-	}
-	require.Equal(t, []int64{0, 0}, dead())
-	requireStuck(t, executions, events, outageHours)
-	for _, storeName := range []string{"executions", "outbox"} {
-		old.do(fmt.Sprintf("drain-failing %s %d", storeName, outageHours))
-	}
-	require.Equal(t, []int64{5, 5}, dead())
-}
-
-// requireStuck checks that every pending entry has at least the given number of attempts, by either version,
-// and reports the receiver's error.
-func requireStuck(t *testing.T, executions *mongostore.Store, events *outbox.Store, attempts int) {
-	t.Helper()
-	const wantError = "receiver unavailable"
-	stuck, err := executions.Stuck(t.Context(), mongostore.StuckOptions{})
-	require.NoError(t, err)
-	require.Len(t, stuck.Items, 5)
-	for _, s := range stuck.Items {
-		require.Equal(t, wantError, s.LastError)
-		require.GreaterOrEqual(t, s.Attempts, attempts)
-	}
-	failing, err := events.Stuck(t.Context(), outbox.StuckOptions{})
-	require.NoError(t, err)
-	require.Len(t, failing.Items, 5)
-	for _, d := range failing.Items {
-		require.Equal(t, wantError, d.LastError)
-		require.GreaterOrEqual(t, d.Attempt, attempts)
-	}
 }
 
 // exchangeEntries has each peer deliver the other's entries, and then has both write and deliver

@@ -13,8 +13,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// testSeparateWorker lets one version only commit, while the other only delivers. A current committer notifies during its commit
-// and again after it. A relay of an earlier release can find the work only after the commit.
+// testSeparateWorker lets one version only commit, while the other only delivers.
 func testSeparateWorker(t *testing.T, programs map[string]string, committer, worker string) {
 	const writes = 10
 	server := mongotest.ReplicaSet(t)

@@ -2,6 +2,7 @@ package compat
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -99,7 +100,7 @@ func recoveryState(run stored.RecoveryRun) string {
 	return strings.Join(parts, ", ")
 }
 
-// TestStoredRecovery reads the blocked, restored and postponed work of each release since e01971f, and its editable schedules, codes,
+// TestStoredRecovery reads the blocked, restored and postponed work that a release has stored, and its editable schedules, codes,
 // costs and kept periods. It then continues all that work to its end.
 func TestStoredRecovery(t *testing.T) {
 	t.Parallel()
@@ -107,7 +108,7 @@ func TestStoredRecovery(t *testing.T) {
 		db, recorded := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, "recovery"))
 		requireSnapshots(t, db, dumpedRecovery)
 		requireDocuments(t, db, dumpedRecoveryFilters)
-		u := upgradeRecovery(t, db)
+		u := upgradeRecovery(t, db, stored.OpenRecovery)
 		before := u.readAll()
 		requireSameJSON(t, recorded["recovery"], before)
 		requireWaitingRunsReplay(t, u.app.App)
@@ -148,9 +149,11 @@ type upgradedRecovery struct {
 	failures map[string]error // the latest call of RecoveryApp.ReportFailure, by run
 }
 
-func upgradeRecovery(t *testing.T, db *mongo.Database) *upgradedRecovery {
+func upgradeRecovery(
+	t *testing.T, db *mongo.Database, open func(*mongo.Database, mongostore.Clock, wf.Options) (*stored.RecoveryApp, error),
+) *upgradedRecovery {
 	clock := mongostoretest.NewClock(stored.Now)
-	app, err := stored.OpenRecovery(db, clock, wf.Options{Name: "current"})
+	app, err := open(db, clock, wf.Options{Name: "current"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, app.Close(context.Background())) })
 	set, err := limits.Open(app.Engines[""].Store())
@@ -188,9 +191,13 @@ func (u *upgradedRecovery) readAll() *stored.Recovery {
 }
 
 func (u *upgradedRecovery) requireSpecs() {
-	requireSpecs(u.t, u.app.Reports, map[string]cron.Spec{
-		"waiting": stored.FirstSpec, "edited": stored.EditedSpec, "new": stored.EditedSpec, "deleted": {},
-	})
+	for id, want := range map[string]cron.Spec{"waiting": stored.FirstSpec, "edited": stored.EditedSpec, "new": stored.EditedSpec} {
+		spec, err := u.app.Reports.Get(u.t.Context(), id)
+		require.NoError(u.t, err, id)
+		require.Equal(u.t, want, spec, id)
+	}
+	_, err := u.app.Reports.Get(u.t.Context(), "deleted")
+	require.ErrorIs(u.t, err, mongostore.ErrNotFound)
 }
 
 func (u *upgradedRecovery) signal(ids ...string) {
@@ -268,9 +275,17 @@ func (u *upgradedRecovery) requirePostponedWorkEnded() {
 func (u *upgradedRecovery) continueFailedCalls() {
 	u.signal("declined", "parent")
 	u.runFor(0, nil)
-	requireStepError(u.t, u.failures["declined"], "card 42: declined", stored.ErrDeclined)
-	requireStepError(u.t, u.failures["parent"], childDeclined, stored.ErrDeclined)
-	requireWorkflowError(u.t, u.app.App, "parent/pay", childDeclined, stored.ErrDeclined)
+	for id, message := range map[string]string{"declined": "card 42: declined", "parent": childDeclined} {
+		var failure *flow.StepError
+		require.ErrorAs(u.t, u.failures[id], &failure, id)
+		require.Equal(u.t, message, failure.Message, id)
+		require.Equal(u.t, stored.ErrDeclined, errors.Unwrap(failure), id)
+	}
+	_, err := u.app.Scripts().Handle("parent/pay").Result(u.t.Context())
+	var failure *flow.WorkflowError
+	require.ErrorAs(u.t, err, &failure)
+	require.Equal(u.t, childDeclined, failure.Message)
+	require.Equal(u.t, stored.ErrDeclined, errors.Unwrap(failure))
 }
 
 // continuePausedRuns checks that the pauses have held, and that the call of `after-restore -resume` ends only the pause of the restore.

@@ -91,7 +91,7 @@ func requireDumpedSagas(t *testing.T, db *mongo.Database) {
 	})
 }
 
-// TestStoredSagas reads the actions, requests, repairs and split limit of each release since 2417f21, and continues the runs to their ends.
+// TestStoredSagas reads the actions, requests, repairs and split limit that a release has stored, and continues the runs to their ends.
 func TestStoredSagas(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, "sagas.json", func(t *testing.T, dir string) {

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/tests/compat/surface"
 )
 
-// TestCommand checks the flags, exit codes and JSON fields of each release's command.
+// TestCommand checks the flags, exit codes and JSON fields of the latest release's command.
 func TestCommand(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
@@ -23,13 +23,12 @@ func TestCommand(t *testing.T) {
 	for _, suite := range surface.Suites {
 		t.Run(suite.Database, func(t *testing.T) {
 			t.Parallel()
-			forEachRelease(t, suite.CommandFile, func(t *testing.T, dir string) {
-				server := mongotest.ReplicaSet(t)
-				db, _ := restoreDatabase(t, server, filepath.Join(dir, suite.Database))
-				facts, err := suite.Command(t.Context(), program, server.URI(), db)
-				require.NoError(t, err)
-				checkFacts(t, filepath.Join(dir, suite.CommandFile), facts)
-			})
+			server := mongotest.ReplicaSet(t)
+			name := filepath.Join("testdata", latestRelease, suite.Database)
+			db, _ := restoreDatabase(t, server, name)
+			facts, err := suite.Command(t.Context(), program, server.URI(), db)
+			require.NoError(t, err)
+			checkFacts(t, name+surface.CommandSuffix, facts)
 		})
 	}
 }
@@ -37,7 +36,9 @@ func TestCommand(t *testing.T) {
 // requireEveryFlagIsUsed checks that the command lines of package surface cover every flag, for recording releases.
 func requireEveryFlagIsUsed(t *testing.T, program string) {
 	used := map[string][]string{}
-	lines := slices.Concat(surface.CommandLines, surface.FeatureCommandLines, surface.SagaCommandLines, surface.RecoveryCommandLines)
+	lines := slices.Concat(
+		surface.CommandLines, surface.FeatureCommandLines, surface.SagaCommandLines, surface.RecoveryCommandLines, surface.GuardCommandLines,
+	)
 	for _, line := range lines {
 		if args := strings.Fields(line); slices.Contains(args, "-json") || slices.Contains(args, "-ids") {
 			used[args[0]] = append(used[args[0]], args[1:]...)
@@ -50,18 +51,17 @@ func requireEveryFlagIsUsed(t *testing.T, program string) {
 	}
 }
 
-// TestMonitor checks the routes and actions of each release's monitor.
+// TestMonitor checks the routes and actions of the latest release's monitor.
 func TestMonitor(t *testing.T) {
 	t.Parallel()
 	for _, suite := range surface.Suites {
 		t.Run(suite.Database, func(t *testing.T) {
 			t.Parallel()
-			forEachRelease(t, suite.MonitorFile, func(t *testing.T, dir string) {
-				db, _ := restoreDatabase(t, mongotest.ReplicaSet(t), filepath.Join(dir, suite.Database))
-				facts, err := suite.Monitor(t.Context(), db)
-				require.NoError(t, err)
-				checkFacts(t, filepath.Join(dir, suite.MonitorFile), facts)
-			})
+			name := filepath.Join("testdata", latestRelease, suite.Database)
+			db, _ := restoreDatabase(t, mongotest.ReplicaSet(t), name)
+			facts, err := suite.Monitor(t.Context(), db)
+			require.NoError(t, err)
+			checkFacts(t, name+surface.MonitorSuffix, facts)
 		})
 	}
 }

@@ -51,6 +51,11 @@ var populate = map[string]func(ctx context.Context, uri string, db *mongo.Databa
 		read, err := stored.ReadRecovery(ctx, db)
 		return map[string]any{"recovery": read}, errors.Join(writeErr, err)
 	},
+	"guards": func(ctx context.Context, _ string, db *mongo.Database) (map[string]any, error) {
+		writeErr := stored.WriteGuards(ctx, db)
+		read, err := stored.ReadGuards(ctx, db)
+		return map[string]any{"guards": read}, errors.Join(writeErr, err)
+	},
 }
 
 // recordSuites dumps the database of each suite, and records the command and the monitor on restored copies.
@@ -63,10 +68,10 @@ func recordSuites(ctx context.Context, dir, command string) error {
 				results, err := populate[suite.Database](ctx, uri, client.Database(database))
 				return errors.Join(err, writeFixtures(ctx, client.Database(database), name, results))
 			}),
-			recordFacts(ctx, name, filepath.Join(dir, suite.CommandFile), func(ctx context.Context, db *mongo.Database) ([]string, error) {
+			recordFacts(ctx, name, name+surface.CommandSuffix, func(ctx context.Context, db *mongo.Database) ([]string, error) {
 				return suite.Command(ctx, command, uri, db)
 			}),
-			recordFacts(ctx, name, filepath.Join(dir, suite.MonitorFile), suite.Monitor),
+			recordFacts(ctx, name, name+surface.MonitorSuffix, suite.Monitor),
 		)
 		if err != nil {
 			return fmt.Errorf("%s: %w", suite.Database, err)

@@ -1,9 +1,8 @@
-// Flowpeer is a test process that shares workflow queues with processes of other releases.
+// Flowpeer is a test process that shares workflow queues with a process of another version.
 //
 //	flowpeer URI DATABASE NAME
 //
-// It reads one workflows.Command per line from stdin, as JSON, and replies with one line. It is separate from peer,
-// which must also compile with the releases that lack package flow.
+// It reads one workflows.Command per line from stdin, as JSON, and replies with one line.
 package main
 
 import (
@@ -38,15 +37,12 @@ func run(ctx context.Context, uri, database, name string) error {
 		return err
 	}
 	defer func() { _ = client.Disconnect(ctx) }() // the process is exiting
-	process, err := workflows.NewProcess(client, database, name, flow.StepOptions{}, nil)
+	process, err := workflows.NewProcess(client, database, name, flow.StepOptions{})
 	if err != nil {
 		return err
 	}
 	for _, engine := range process.Engines {
-		// A claim that times out can fail a drain, or leave a lease that never expires. Release 7e1e28b cannot extend the timeout.
-		if store, ok := any(admin.ForStore(engine.Store())).(interface{ ExtendClaimTimeout() }); ok {
-			store.ExtendClaimTimeout()
-		}
+		admin.ForStore(engine.Store()).ExtendClaimTimeout() // a claim that times out can fail a drain, or leave a lease that never expires
 	}
 	for commands := json.NewDecoder(os.Stdin); commands.More(); {
 		var command workflows.Command

@@ -8,7 +8,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/mongostoretest"
 )
 
 // Order is an execution that emits a numbered event, spawns a child and schedules a timer on each write.
@@ -25,11 +24,9 @@ type Ledger struct {
 }
 
 type executionWorker struct {
-	name     string
-	client   *mongo.Client
-	database string
-	store    *mongostore.Store
-	relay    *mongostore.Relay
+	name  string
+	store *mongostore.Store
+	relay *mongostore.Relay
 }
 
 func newExecutionWorker(client *mongo.Client, database, name string) (*executionWorker, error) {
@@ -37,7 +34,7 @@ func newExecutionWorker(client *mongo.Client, database, name string) (*execution
 	if err != nil {
 		return nil, err
 	}
-	e := &executionWorker{name: name, client: client, database: database, store: store}
+	e := &executionWorker{name: name, store: store}
 	e.relay, err = store.NewRelay(mongostore.Handlers{Outbox: e.handleEvent, Spawn: e.handleSpawn, Timer: e.handleTimer}, mongostore.RelayConfig{MaxAttempts: -1, LeaseFor: 2 * time.Second})
 	return e, err
 }
@@ -48,23 +45,6 @@ func (e *executionWorker) run(ctx context.Context) error { return e.relay.Run(ct
 
 func (e *executionWorker) drain(ctx context.Context) error {
 	_, err := e.relay.Drain(ctx)
-	return err
-}
-
-func (e *executionWorker) drainFailing(ctx context.Context, offset time.Duration) error {
-	store, err := mongostore.New(e.client, mongostore.Config{Database: e.database, Clock: mongostoretest.NewClock(time.Now().Add(offset))})
-	if err != nil {
-		return err
-	}
-	relay, err := store.NewRelay(mongostore.Handlers{
-		Outbox: func(context.Context, mongostore.OutboxEntry) error { return errUnavailable },
-		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return errUnavailable },
-		Timer:  func(context.Context, mongostore.Timer) error { return errUnavailable },
-	}, mongostore.RelayConfig{})
-	if err != nil {
-		return err
-	}
-	_, err = relay.Drain(ctx)
 	return err
 }
 

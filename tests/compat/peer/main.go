@@ -1,19 +1,16 @@
-// Peer is a test process that shares a database with processes of other releases.
+// Peer is a test process that shares a database with processes of another version.
 //
 //	peer URI DATABASE NAME [JOURNAL]
 //
-// It reads one command per line from stdin and replies with one line. It uses only the public API, so that it
-// compiles with every release.
+// It reads one command per line from stdin and replies with one line. It must also compile with the latest release.
 package main
 
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"sync"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -52,12 +49,7 @@ type worker interface {
 	run(ctx context.Context) error
 	// serve starts delivering to a slow receiver in the background.
 	serve(ctx context.Context, r *receiver) error
-	// drainFailing advances the clock by offset and drains with the default retry policy and handlers that
-	// always fail.
-	drainFailing(ctx context.Context, offset time.Duration) error
 }
-
-var errUnavailable = errors.New("receiver unavailable")
 
 func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	client, err := mongo.Connect(options.Client().ApplyURI(uri))
@@ -77,11 +69,10 @@ func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
 		var command, storeName string
-		var hours int
-		if _, err := fmt.Sscan(commands.Text()+" 0", &command, &storeName, &hours); err != nil {
+		if _, err := fmt.Sscan(commands.Text(), &command, &storeName); err != nil {
 			return err
 		}
-		if err := runCommand(serving, command, workers[storeName], r, time.Duration(hours)*time.Hour); err != nil {
+		if err := runCommand(serving, command, workers[storeName], r); err != nil {
 			fmt.Printf("%q\n", err.Error())
 			continue
 		}
@@ -90,7 +81,7 @@ func run(ctx context.Context, uri, database, name string, r *receiver) error {
 	return commands.Err()
 }
 
-func runCommand(ctx context.Context, command string, w worker, r *receiver, offset time.Duration) error {
+func runCommand(ctx context.Context, command string, w worker, r *receiver) error {
 	switch command {
 	case "setup":
 		return w.setup(ctx)
@@ -112,8 +103,6 @@ func runCommand(ctx context.Context, command string, w worker, r *receiver, offs
 	case "hang":
 		r.hang.Store(true)
 		return nil
-	case "drain-failing":
-		return w.drainFailing(ctx, offset)
 	}
 	return fmt.Errorf("unknown command %q", command)
 }

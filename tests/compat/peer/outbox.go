@@ -3,13 +3,11 @@ package main
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
-	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -22,12 +20,10 @@ type Placed struct {
 func (Placed) EventType() string { return "placed" }
 
 type outboxWorker struct {
-	name     string
-	client   *mongo.Client
-	database string
-	store    *outbox.Store
-	bus      *outbox.Bus
-	ledgers  *mongo.Collection // delivered events, one document per key
+	name    string
+	store   *outbox.Store
+	bus     *outbox.Bus
+	ledgers *mongo.Collection // delivered events, one document per key
 }
 
 func newOutboxWorker(client *mongo.Client, database, name string) (*outboxWorker, error) {
@@ -35,7 +31,7 @@ func newOutboxWorker(client *mongo.Client, database, name string) (*outboxWorker
 	if err != nil {
 		return nil, err
 	}
-	p := &outboxWorker{name: name, client: client, database: database, store: store, ledgers: client.Database(database).Collection("ledgers")}
+	p := &outboxWorker{name: name, store: store, ledgers: client.Database(database).Collection("ledgers")}
 	if p.bus, err = outbox.NewBus(store, outbox.BusConfig{}); err != nil {
 		return nil, err
 	}
@@ -48,23 +44,6 @@ func (p *outboxWorker) run(ctx context.Context) error { return p.bus.Run(ctx) }
 
 func (p *outboxWorker) drain(ctx context.Context) error {
 	_, err := p.bus.Drain(ctx)
-	return err
-}
-
-func (p *outboxWorker) drainFailing(ctx context.Context, offset time.Duration) error {
-	store, err := outbox.New(p.client, outbox.Config{Database: p.database, Clock: mongostoretest.NewClock(time.Now().Add(offset))})
-	if err != nil {
-		return err
-	}
-	bus, err := outbox.NewBus(store, outbox.BusConfig{})
-	if err != nil {
-		return err
-	}
-	err = outbox.Subscribe(bus, "ledger", func(context.Context, outbox.Event[Placed]) error { return errUnavailable }, outbox.SubscribeOptions{})
-	if err != nil {
-		return err
-	}
-	_, err = bus.Drain(ctx)
 	return err
 }
 

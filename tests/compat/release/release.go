@@ -1,9 +1,8 @@
-// Package release extracts and builds earlier releases from the git history, so that tests can compare their
-// API with the current code and run both together.
+// Package release extracts and builds a release from the git history, so that tests can compare its API with the current code and run
+// both together.
 package release
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -41,33 +40,8 @@ func Source(ctx context.Context, commit, dir string, packages ...string) error {
 		if err := errors.Join(os.RemoveAll(dst), os.CopyFS(dst, os.DirFS(filepath.Join(root, pkg)))); err != nil {
 			return err
 		}
-		if err := restoreLimitsImport(dir, dst); err != nil {
-			return err
-		}
 	}
 	return os.Remove(archive)
-}
-
-// restoreLimitsImport makes the files in pkgDir import package limits from where the release in moduleDir has it.
-func restoreLimitsImport(moduleDir, pkgDir string) error {
-	const earlier, current = "internal/limits", "internal/runs/limits"
-	if _, err := os.Stat(filepath.Join(moduleDir, current)); err == nil {
-		return nil
-	}
-	files, err := filepath.Glob(filepath.Join(pkgDir, "*.go"))
-	if err != nil {
-		return err
-	}
-	for _, file := range files {
-		source, err := os.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(file, bytes.ReplaceAll(source, []byte(current), []byte(earlier)), 0o644); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // buildMu lets one build fill the cache for the others. Concurrent ones would each compile the library.

@@ -20,8 +20,8 @@ const (
 	APILimit     = "api"
 )
 
-// FeatureApp is the application of the features database. It adds the workflows that package workflows cannot have, because
-// release 7e1e28b lacks their calls. The names of those calls must not change.
+// FeatureApp is the application of the features database. It adds workflows whose calls no script makes. The names of those calls must
+// not change.
 type FeatureApp struct {
 	*wf.App
 	workflows map[string]*flow.Workflow[string, string] // by name

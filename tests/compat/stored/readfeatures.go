@@ -13,8 +13,8 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// Features holds the values that FeatureApp.ReadAll reads. Its types copy the fields that release 61f9772 has, so that their JSON
-// encoding is the same in every release.
+// Features holds the values that FeatureApp.ReadAll reads. Its types copy a fixed set of fields, so that a new one does not change the
+// frozen JSON.
 type Features struct {
 	Runs    map[string]FeatureRun // of both queues, by ID
 	Limits  []Limit

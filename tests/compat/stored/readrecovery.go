@@ -14,8 +14,8 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// Recovery holds the values that RecoveryApp.ReadAll reads. Its types copy the fields that release e01971f has, so that their JSON
-// encoding is the same in every release.
+// Recovery holds the values that RecoveryApp.ReadAll reads. Its types copy a fixed set of fields, so that a new one does not change the
+// frozen JSON.
 type Recovery struct {
 	Runs      map[string]RecoveryRun // by ID
 	Schedules map[string]Spec        // by ID; a deleted schedule is absent

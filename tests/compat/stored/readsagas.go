@@ -11,8 +11,8 @@ import (
 	wf "github.com/execstore/mongostore/tests/compat/workflows"
 )
 
-// Sagas holds the values that SagaApp.ReadAll reads. Its types copy the fields that release 2417f21 has, so that their JSON encoding
-// is the same in every release.
+// Sagas holds the values that SagaApp.ReadAll reads. Its types copy a fixed set of fields, so that a new one does not change the
+// frozen JSON.
 type Sagas struct {
 	Runs    map[string]SagaRun // by ID
 	Replies []string           // to the answered requests

@@ -31,8 +31,8 @@ var (
 	EditedSpec = cron.Spec{Cron: "25 * * * *", Zone: "Asia/Kolkata", SkipOverlap: true}
 )
 
-// RecoveryApp is the application of the recovery database. Its engines are strict and keep two periods. Its runs also make the calls that
-// release e01971f added, whose names must not change.
+// RecoveryApp is the application of the recovery database. Its engines are strict and keep two periods. The names of its calls must not
+// change.
 type RecoveryApp struct {
 	*wf.App
 	Reports *cron.Schedules

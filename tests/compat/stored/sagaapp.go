@@ -16,8 +16,8 @@ import (
 // SagaQuota is the quota of each key of TenantsLimit in the sagas database.
 var SagaQuota = flow.Quota{Concurrency: 1, Rate: 2, Per: 3 * time.Hour}
 
-// SagaApp is the application of the sagas database. Its workflow "trip" interprets a script that may also have the calls that
-// release 2417f21 added. The names of those calls must not change.
+// SagaApp is the application of the sagas database. Its workflow "trip" interprets a script that may also have actions and requests.
+// The names of those calls must not change.
 type SagaApp struct {
 	*wf.App
 	trips *flow.Workflow[wf.Script, string]

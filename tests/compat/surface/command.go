@@ -94,8 +94,7 @@ func commandWith(lines []string) func(context.Context, string, string, *mongo.Da
 	}
 }
 
-// writeRun stores a workflow run that is retrying its second step. The incident database has none, because its
-// first release lacks package flow.
+// writeRun stores a workflow run that is retrying its second step. The incident database has none.
 func writeRun(ctx context.Context, db *mongo.Database) error {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Prefix: "flow_"})
 	if err != nil {

@@ -1,5 +1,5 @@
 // Package workflows is an application of package flow whose runs interpret scripts and record their effects. It uses
-// only the public API, and compiles with the current code and with every release since 7e1e28b.
+// only the public API, and compiles with the current code and with the latest release.
 //
 // The frozen databases hold its runs, so the names of its calls and its stored types must not change.
 package workflows
@@ -35,7 +35,7 @@ type Options struct {
 	HasBug bool
 	// AfterEffect, if not nil, is called in each attempt that is about to succeed.
 	AfterEffect func(run string, call Call)
-	// Configure, if not nil, changes the options of each engine. It can set the fields that release 7e1e28b lacks.
+	// Configure, if not nil, changes the options of each engine.
 	Configure func(*flow.Options)
 }
 
@@ -100,7 +100,7 @@ func (a *App) StartWith(ctx context.Context, id string, script Script, opts flow
 	return err
 }
 
-// Scripts returns the workflow "script" of the first queue, for the calls that release 7e1e28b lacks.
+// Scripts returns the workflow "script" of the first queue.
 func (a *App) Scripts() *flow.Workflow[Script, string] { return a.scripts[""] }
 
 // ScriptsIn returns the workflow "script" of a queue.

@@ -15,9 +15,6 @@ func (a *App) runScript(c *flow.Context, script Script) (string, error) {
 	if fn := a.Deployed[c.RunID()]; fn != nil {
 		return "deployed", fn(c)
 	}
-	if Digest(script.Padding) != script.PaddingDigest {
-		return "", fmt.Errorf("the input's padding is %q, want %q", Digest(script.Padding), script.PaddingDigest)
-	}
 	b := &branch{app: a, c: c, trail: script.Trail}
 	err := b.callAll(script.Calls)
 	if errors.Is(err, flow.ErrCancelled) {
@@ -59,6 +56,9 @@ func (b *branch) call(call Call) error {
 			payload, err = "timeout", nil
 		}
 		return b.addToTrail(Digest(payload), err)
+	case "guard":
+		b.c.GuardSignals()
+		return nil
 	case "sleep":
 		return flow.Sleep(b.c, call.Name, call.For)
 	case "parallel":

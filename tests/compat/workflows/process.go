@@ -2,7 +2,6 @@ package workflows
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -28,7 +27,7 @@ var Epoch = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 type Command struct {
 	Verb          string
 	Run           string    `json:",omitempty"`
-	Script        Script    `json:",omitzero"`  // for "start" and "rerun"
+	Script        Script    `json:",omitzero"`  // for "start"
 	Name, Payload string    `json:",omitempty"` // for "signal"; the payload is also the key
 	Now           time.Time `json:",omitzero"`  // for "set clock"
 }
@@ -41,10 +40,10 @@ type Process struct {
 	stopEngines func() error // nil unless the engines are running
 }
 
-// NewProcess returns a Process whose engines are not running. configure is Options.Configure.
-func NewProcess(client *mongo.Client, database, name string, step flow.StepOptions, configure func(*flow.Options)) (*Process, error) {
+// NewProcess returns a Process whose engines are not running.
+func NewProcess(client *mongo.Client, database, name string, step flow.StepOptions) (*Process, error) {
 	clock := mongostoretest.NewClock(Epoch)
-	opts := Options{Name: name, Backoff: Moment, Step: step, TickEvery: TickEvery, Configure: configure}
+	opts := Options{Name: name, Backoff: Moment, Step: step, TickEvery: TickEvery}
 	app, err := New(client, mongostore.Config{Database: database, Clock: clock, OpTimeout: 2 * time.Minute}, opts)
 	return &Process{App: app, clock: clock}, err
 }
@@ -66,25 +65,12 @@ func (p *Process) Do(ctx context.Context, c Command) (err error) {
 		}
 	case "start":
 		err = p.Start(ctx, "", c.Run, c.Script)
-	case "rerun":
-		var opts flow.StartOptions
-		if err = json.Unmarshal([]byte(`{"Rerun": true}`), &opts); err == nil { // release 7e1e28b lacks the field
-			err = p.StartWith(ctx, c.Run, c.Script, opts)
-		}
 	case "signal":
 		err = engine.Signal(ctx, c.Run, c.Name, c.Payload, c.Payload)
 	case "cancel":
 		err = engine.Cancel(ctx, c.Run)
-	case "terminate":
-		err = engine.Terminate(ctx, c.Run, "")
 	case "repair and resume":
 		err = errors.Join(p.Effects.Repair(ctx, c.Run, c.Name), engine.Resume(ctx, c.Run))
-	case "resume":
-		err = engine.Resume(ctx, c.Run)
-	case "describe":
-		_, err = engine.Describe(ctx, c.Run)
-	case "delete":
-		err = engine.Delete(ctx, c.Run)
 	case "pause":
 		_, err = engine.Store().Pause(ctx, c.Run)
 	case "end pause":

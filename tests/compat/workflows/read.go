@@ -9,8 +9,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// Run holds the results of Describe and Result. It copies the fields that release 7e1e28b has, so that its JSON
-// encoding is the same in every release.
+// Run holds the results of Describe and Result. It copies a fixed set of fields, so that a new one does not change the frozen JSON.
 type Run struct {
 	Summary       Summary
 	Checkpoints   []Checkpoint `json:",omitempty"`

@@ -13,9 +13,6 @@ type Script struct {
 	Undo []Call `json:"undo,omitempty"`
 	// Trail is the trail of the earlier generations.
 	Trail []string `json:"trail,omitempty"`
-	// Padding makes the input large. Each replay fails the run unless it matches PaddingDigest.
-	Padding       string `json:"padding,omitempty"`
-	PaddingDigest string `json:"padding_digest,omitempty"`
 }
 
 // NewScript returns a script that makes the calls in order.
@@ -24,12 +21,6 @@ func NewScript(calls ...Call) Script { return Script{Calls: calls} }
 // WithUndo returns s with a compensation.
 func (s Script) WithUndo(calls ...Call) Script {
 	s.Undo = calls
-	return s
-}
-
-// WithPadding returns s with a text that only adds to its size.
-func (s Script) WithPadding(text string) Script {
-	s.Padding, s.PaddingDigest = text, Digest(text)
 	return s
 }
 
@@ -70,6 +61,9 @@ func Transaction(name string) Call { return Call{Kind: "transaction", Name: name
 func Signal(name string, timeout time.Duration) Call {
 	return Call{Kind: "signal", Name: name, For: timeout}
 }
+
+// Guard calls GuardSignals, which needs a strict engine.
+func Guard() Call { return Call{Kind: "guard"} }
 
 // Sleep sleeps for d.
 func Sleep(name string, d time.Duration) Call { return Call{Kind: "sleep", Name: name, For: d} }
