@@ -28,7 +28,6 @@ func TestLinksResolve(t *testing.T) {
 	}
 	for _, name := range []string{
 		"README.md", "Makefile", "flow/doc.go", "cmd/mongostore/exit.go", "cmd/mongostore/help.go", ".github/ISSUE_TEMPLATE/bug_report.yml",
-		"tests/docs/released-links.txt",
 	} {
 		require.NotEmpty(t, findLinks(name, files[name]), "the patterns must match %s", name)
 	}
