@@ -99,18 +99,12 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if a.initial.HasOldTickets {
 		return a.resetToUnstarted()
 	}
-	if a.initial.lacksSlot() {
-		return a.requeueForSlot()
-	}
 	a.view.run = a.initial
-	a.clean.beganClean = a.initial.isClean() && a.isPriorAttemptCountKnownToBe(0)
+	a.clean.beganClean = a.initial.isClean() && a.isFirstDelivery()
 	if err := a.loadState(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
 	a.deleteOrphans()
-	if a.wasWokenBeforeStartTime() {
-		return a.resetToUnstarted()
-	}
 	if err := a.cancelIfParentEnded(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
@@ -129,17 +123,15 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	return runner.Counted(err) // count this delivery as failed, so the next activation knows that a step may have no stored outcome
 }
 
-// isPriorAttemptCountKnownToBe reports whether the relay has delivered the wake event exactly n times before. The count is unknown if the
-// event was once dead-lettered (WasBuried), because requeuing a dead letter resets event.Attempt. The result is then false.
-func (a *activation) isPriorAttemptCountKnownToBe(n int) bool {
-	return a.event.Attempt == n+1 && !a.leases.WasBuried(a.event)
+// isFirstDelivery reports whether the relay has certainly not delivered the wake event before. That is unknown if the event was once
+// dead-lettered (WasBuried), because requeuing a dead letter resets event.Attempt.
+func (a *activation) isFirstDelivery() bool {
+	return a.event.Attempt == 1 && !a.leases.WasBuried(a.event)
 }
 
 func (a *activation) executeAndCommit() error {
 	if len(a.initial.Tickets) > 0 {
-		if err := a.tickets.beginActivation(); err != nil {
-			return ignoreErrRunEnded(err)
-		}
+		a.tickets.beginActivation()
 	}
 	if _, err := a.enforceDeadlineAndCancel(a.view.latest()); err != nil {
 		a.syncer.stop()

@@ -484,15 +484,12 @@ func (q *queue) tryUpdateInto(
 	return err
 }
 
-// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so
-// the records that are tied to r.Version (CleanVersion and TicketsRespected) are carried over to the next version.
+// applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so a
+// clean run stays clean.
 func (r *run) applyExternalChange(fn func() error) error {
 	wasClean := r.isClean()
 	err := fn()
 	r.setCleanVersion(wasClean)
-	if r.TicketsRespected.Version == r.Version {
-		r.recordNoWaitingStepBegan(r.TicketsRespected.Attempt)
-	}
 	r.packIfNearlyFull()
 	return err
 }

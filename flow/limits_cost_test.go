@@ -475,34 +475,25 @@ func TestLimitLetsAResumedRunCompensateIfItIsCancelledInTheQueue(t *testing.T) {
 	})
 }
 
-// A release without limits makes a queued run due when it cancels or resumes it.
-func TestLimitQueuesARunAgainThatIsDueWithoutItsSlot(t *testing.T) {
+func TestLimitLosesNoSlotToARunThatIsStoredAsDueWithoutOne(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	for name, hasTicket := range map[string]bool{"WaitingTicket": true, "NoTicket": false} {
-		t.Run(name, func(t *testing.T) {
-			withLimits(t, func(t *testing.T, f *fixture) {
-				var calls stepJournal
-				e := f.engine(concurrencyOf(1))
-				setConcurrency(f, e, -1)
-				enqueueInOrder(f, registerProcedure(e, "job", func(*flow.Context) error { calls.add("function"); return nil }), "a")
-				setFieldsOfQueuedRun(f, "a", bson.M{"active_path": "other"}) // Cancel then wakes the run
-				if !hasTicket {
-					patchSnapshot(f, e, "a", func(fields map[string]any) { delete(fields, "tickets") })
-				}
-				require.NoError(t, e.Cancel(f.ctx(), "a"))
-				f.requireStatus(e, "a", "RUNNING")
+	withLimits(t, func(t *testing.T, f *fixture) {
+		var begun stepJournal
+		e := f.engine(concurrencyOf(1))
+		setConcurrency(f, e, -1)
+		enqueueInOrder(f, registerGatedHolder(e, &begun), "a", "b")
+		setFieldsOfQueuedRun(f, "a", bson.M{"active_path": "other"}) // Cancel then wakes the run
+		require.NoError(t, e.Cancel(f.ctx(), "a"))
+		f.requireStatus(e, "a", "RUNNING")
 
-				f.drain(e)
-				require.NoError(t, e.Cancel(f.ctx(), "a")) // the other release may have called the function
-				requireWaitsFor(f, e, "a", "limit l")
-				require.Empty(t, calls.all())
+		f.drain(e)
 
-				setConcurrency(f, e, 1)
-				f.drain(e)
-				require.Equal(t, []string{"function"}, calls.all())
-			})
-		})
-	}
+		f.requireStatus(e, "a", "CANCELLED")
+		requireWaitsFor(f, e, "b", "limit l")
+		setConcurrency(f, e, 1)
+		f.drain(e)
+		finishGatedHolder(f, e, "b")
+	})
 }
 
 // The tests below cover nudges and large numbers of runs.
@@ -705,7 +696,7 @@ func TestLimitNudgeAfterATransactionWakesAnEngineOfAnotherStore(t *testing.T) {
 	})
 }
 
-// These tests begin with a large limit as release 4 stores it, so they also cover its migration.
+// These tests begin with a large limit that is stored in one document, so they also cover its split.
 
 func dailyRate(n int) flow.Quota { return flow.Quota{Rate: n, Per: 24 * time.Hour} }
 

@@ -162,7 +162,6 @@ func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Ch
 		a.locked(func() { r.suspend(ch, a.children.pendingCallsLocked(), a.now()) })
 	}
 	r.setCleanVersion(isClean)
-	r.recordNoWaitingStepBegan(0)
 	return nil, nil
 }
 

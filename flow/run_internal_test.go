@@ -40,7 +40,7 @@ const (
 	ticketsSnapshot = `{"id":"r","definition_id":"","status":"","version":0,"generation":"000000000000000000000000","input":{},
 		"ticket":{"limit":"l","key":"k","priority":-1},
 		"tickets":[{"id":"t1","call":"step ship","limit":"l","key":"k","priority":-1,"state":"begun","rated":true,"may_have_begun":true},
-		{"id":"","limit":"","state":""}],"tickets_respected":{"version":2,"attempt":1},"ancestor_limits":["q/m"]}`
+		{"id":"","limit":"","state":""}],"ancestor_limits":["q/m"]}`
 
 	// stoppingSnapshot has the members for delays, deadlines, attached children, Select, Map and reruns.
 	stoppingSnapshot = `{"id":"r","definition_id":"","status":"","version":0,"generation":"000000000000000000000000","input":{},
@@ -97,7 +97,6 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 	sparse.Signals, sparse.Parent.Seq, sparse.BusyPeriods = []signal{{}}, 1, []busyPeriod{{}}
 	ticketed := minimal
 	ticketed.Ticket, ticketed.AncestorLimits = runformat.Ticket{Limit: "l", Key: "k", Priority: -1}, []string{"q/m"}
-	ticketed.TicketsRespected = runformat.Delivery{Version: 2, Attempt: 1}
 	ticketed.Tickets = []ticket{
 		{ID: "t1", Call: "step ship", Ticket: ticketed.Ticket, State: runformat.TicketBegun, IsRated: true, MayHaveBegun: true}, {},
 	}

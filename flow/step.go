@@ -220,7 +220,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 		}
 		isBackingOff := a.now().Before(s.state.Until)
 		t := a.tickets.ticketOf(r, s)
-		if isBackingOff || s.needsRecord() || a.tickets.provesStepHasNotBegun(t, s) {
+		if isBackingOff || s.needsRecord() || provesStepHasNotBegun(t, s) {
 			c.cancelGuard.foundStepWaiting()
 		} else if s.state.Interrupted {
 			c.cancelGuard.foundInterruptedAttempt()

@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,17 +23,6 @@ func newTicket(t runformat.Ticket, call string, now time.Time) ticket {
 func isStepTicket(t ticket) bool { return t.Call != "" }
 
 func isAdmittedStepTicket(t ticket) bool { return isStepTicket(t) && !t.IsWaiting() }
-
-func isWaitingStepTicket(t ticket) bool { return isStepTicket(t) && t.IsWaiting() }
-
-// recordNoWaitingStepBegan records that no step has begun while its ticket was waiting, up to the given delivery attempt of the wake event.
-// After a crash, a cancellation may then skip the steps that still wait. An earlier release ignores tickets and could begin such a step. So
-// the record includes the run's version and the attempt, and no longer matches once such a release has leased or changed the run.
-func (r *run) recordNoWaitingStepBegan(attempt int) {
-	if slices.ContainsFunc(r.Tickets, isWaitingStepTicket) {
-		r.TicketsRespected = runformat.Delivery{Version: r.Version + 1, Attempt: attempt}
-	}
-}
 
 // TicketsField implements document.Run.
 func (r *run) TicketsField() document.Tickets {
@@ -80,7 +68,7 @@ func (r *run) enqueue(own ticket) {
 // whether a rate limit counts that ticket.
 func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Time) {
 	r.Tickets = append([]ticket{}, r.Tickets...)
-	// If an earlier release has finished the run and left its waiting tickets behind, drop those tickets instead of admitting them.
+	// An older finished run may still have waiting tickets. They would block their limit, because a pass stops at such a ticket.
 	if runformat.IsFinished(r.Status) {
 		r.dropTickets(ticket.IsWaiting)
 	}
@@ -98,13 +86,8 @@ func (r *run) admit(ch *mongostore.Changes, isRated map[string]bool, now time.Ti
 	}
 }
 
-// revokeStepSlots takes the slots from the steps of an idle run, and gives them new waiting tickets. If the run is suspended but not
-// blocked, an earlier release has executed it and ignored the tickets. They are then obsolete, and are only dropped.
+// revokeStepSlots takes the slots from the steps of an idle run, and gives them new waiting tickets.
 func (r *run) revokeStepSlots(now time.Time) {
-	if r.isSuspended() && !r.Blocked.Pending {
-		r.dropTickets(isAdmittedStepTicket)
-		return
-	}
 	r.Tickets = slices.Clone(r.Tickets)
 	for i, t := range r.Tickets {
 		if isAdmittedStepTicket(t) && !runformat.IsFinished(r.Status) {
@@ -166,11 +149,7 @@ func (tc *ticketChanges) applyLocked(r *run) {
 	})
 	missing := maps.Clone(tc.requestedByCall)
 	maps.DeleteFunc(missing, func(call string, _ ticket) bool { return tc.activation.history.Get(call) != nil })
-	doubtsWaits := !tc.haveAllProcessesObeyedTickets()
 	for i, t := range r.Tickets {
-		if doubtsWaits && isWaitingStepTicket(t) && t.ID != tc.requestedByCall[t.Call].ID {
-			r.Tickets[i].MayHaveBegun = true
-		}
 		delete(missing, t.Call)
 		if tc.begunIDs[t.ID] {
 			r.Tickets[i].State = runformat.TicketBegun
@@ -206,19 +185,6 @@ func (tc *ticketChanges) save() error {
 	})
 }
 
-// requeueForSlot makes a run wait for its slot again. That is needed if an earlier release, which ignores tickets, has woken the run
-// without a slot. That release may also have executed the run.
-func (a *activation) requeueForSlot() error {
-	r := a.initial
-	own := newTicket(a.initial.Ticket, "", a.now())
-	before := r.Tickets
-	own.MayHaveBegun = true
-	r.enqueue(own)
-	_, err := a.runs.Commit(a.ctx, r, mongostore.Changes{Acks: []mongostore.Entry{a.event}})
-	a.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
-	return err
-}
-
 // markBegun notes that the work of a rate-limited ticket begins now, and commits that in the background. Waiting for a slow commit could
 // delay the work into the rate limit's next period, and that period would then have too many starts.
 func (tc *ticketChanges) markBegun(t ticket) {
@@ -229,19 +195,9 @@ func (tc *ticketChanges) markBegun(t ticket) {
 }
 
 // beginActivation updates a run's tickets before its function is called, and makes sure that this engine assigns the slots of limits.
-func (tc *ticketChanges) beginActivation() error {
+func (tc *ticketChanges) beginActivation() {
 	a := tc.activation
 	_ = a.startServingLimits() // it fails only for a queue whose name is too long to have limits
-	// Each commit records that no step with a waiting ticket has begun. Commit now, so that a cancellation can skip such steps after a crash.
-	if slices.ContainsFunc(a.initial.Tickets, isWaitingStepTicket) {
-		err := a.view.commitIf(func(r *run) bool {
-			a.locked(func() { tc.applyLocked(r) })
-			return true
-		})
-		if err != nil && !errors.Is(err, mongostore.ErrTooLarge) {
-			return err
-		}
-	}
 	own, _ := a.initial.OwnTicket()
 	if a.checkRegistrations() == nil {
 		tc.markBegun(own)
@@ -249,7 +205,6 @@ func (tc *ticketChanges) beginActivation() error {
 	if slices.ContainsFunc(a.initial.Tickets, isStepTicket) { // the syncer frees any slot that a completed step has kept after a crash
 		a.syncer.wake()
 	}
-	return nil
 }
 
 // validateAndNoteStepTicket checks a step's Ticket, and notes that the function still reaches the step, so that its ticket is kept.
@@ -287,16 +242,9 @@ func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	return tc.requestedByCall[s.checkpointName]
 }
 
-// haveAllProcessesObeyedTickets reports whether it is certain that no earlier release, which ignores tickets, has begun a step.
-func (tc *ticketChanges) haveAllProcessesObeyedTickets() bool {
-	a := tc.activation
-	respected := a.initial.TicketsRespected
-	return a.clean.beganClean || respected.Version == a.initial.Version && a.isPriorAttemptCountKnownToBe(respected.Attempt)
-}
-
 // provesStepHasNotBegun reports whether the step has been waiting for its slot, so that no crashed process can have begun it.
-func (tc *ticketChanges) provesStepHasNotBegun(t ticket, s *step) bool {
-	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted && tc.haveAllProcessesObeyedTickets()
+func provesStepHasNotBegun(t ticket, s *step) bool {
+	return t.IsWaiting() && !t.MayHaveBegun && !s.state.Interrupted
 }
 
 // ticketMatchesStep reports whether t has the step's limit and key, and at least its cost. It ignores the priority, so a waiting step keeps

@@ -32,7 +32,6 @@ type runView struct {
 	wasReadBeforeCheckpoints bool // the run has not been read again since its checkpoints were loaded
 	hasEnded                 bool // a reload has returned ErrRunEnded
 	hasResetCrashCount       bool
-	mayHaveResetCrashCount   bool // like hasResetCrashCount, but also set if the commit's outcome is unknown
 }
 
 // maxSnapshotAge limits how long an activation can overlook Cancel, Terminate, Pause or a signal between its calls.
@@ -168,11 +167,6 @@ func (v *runView) commitUnderLease(change func(*run) (mustCommit, resetsCrashCou
 		}
 		if v.hasEnded {
 			return runlog.ErrRunEnded
-		}
-		v.mayHaveResetCrashCount = v.mayHaveResetCrashCount || resetsCrashCount
-		r.recordNoWaitingStepBegan(a.event.Attempt)
-		if v.mayHaveResetCrashCount {
-			r.recordNoWaitingStepBegan(1)
 		}
 		err = a.retryTransient(a.ctx, func() error { return a.leases.CommitUnderLease(a.ctx, &r, a.event.Token, resetsCrashCount) })
 		a.nudgeLimitsIfChanged(&r.Header, v.run.Tickets, r.Tickets, err)

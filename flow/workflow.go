@@ -258,12 +258,6 @@ func (r *run) endDelay(ch *mongostore.Changes, now time.Time) {
 
 func (r *run) isDelayed() bool { return runformat.IsDelayed(r.Status, r.ActivePath) }
 
-// wasWokenBeforeStartTime reports whether the run was woken before StartAt and has made no call. Cancel in an earlier release does that.
-func (a *activation) wasWokenBeforeStartTime() bool {
-	r := a.initial
-	return !r.StartAt.IsZero() && a.now().Before(r.StartAt) && a.isPriorAttemptCountKnownToBe(0) && a.history.Count()+len(r.Calls) == 0
-}
-
 // resetToUnstarted ends the activation without calling the function, and makes the run wait for its start time or slot. It frees any slots
 // left by a previous run with the same ID. No step can still be using those slots, because this activation holds the lease.
 func (a *activation) resetToUnstarted() error {

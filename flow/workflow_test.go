@@ -328,3 +328,20 @@ func TestRerunReplacesARunThatANewPrimaryDoesNotShowAsFinishedYet(t *testing.T) 
 		require.Equal(t, "new", result(f, h))
 	})
 }
+
+func TestCancelledRunThatIsStoredAsDueBeforeItsStartTimeEnds(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var steps stepJournal
+		e := f.engine(flow.Options{})
+		w := registerProcedure(e, "w", func(c *flow.Context) error { return steps.do(c, "charge") })
+		startWith(f, w, "r", flow.StartOptions{At: f.clock.Now().Add(time.Hour)})
+		setFieldsOfQueuedRun(f, "r", bson.M{"active_path": "other"}) // Cancel then wakes the run
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
+		f.requireStatus(e, "r", "RUNNING")
+
+		f.drain(e)
+
+		f.requireStatus(e, "r", "CANCELLED")
+		require.Empty(t, steps.all())
+	})
+}

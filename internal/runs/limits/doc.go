@@ -15,7 +15,6 @@
 //     admits those tickets. Begin reading at admissionPass.run.
 //   - A nudge is a request for a pass.
 //   - A large limit is split: it keeps most holders and starts in records, which are further documents. See split.go.
-//   - Release 4 is an earlier release that can share a database with this code, but knows nothing of split limits.
 //
 // Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
 // a nudge or the lease on a limit is lost.

@@ -39,13 +39,13 @@ func TestSnapshotBytesDoNotChange(t *testing.T) {
 
 func TestSplitLimitDoesNotChange(t *testing.T) {
 	l := &limitState{
-		Header: mongostore.Header{ID: "l", Version: 1}, Declared: &Quotas{}, IsSplit: true, Stamp: 2, Release4SeenAt: epoch,
+		Header: mongostore.Header{ID: "l", Version: 1}, Declared: &Quotas{}, IsSplit: true, Stamp: 2,
 		Holders: []holder{{IsKeyRated: true}}, LongestPer: longestPeriods{3, 4, epoch}, Sweep: sweepPosition{epoch, "a", "t", "b"},
 	}
 	l.deriveHeader()
 	require.JSONEq(t, `{"id":"l","definition_id":"limit","status":"SPLIT","version":1,"declared":{},"split":true,"stamp":2,
-		"holders":[{"ticket":"","run":"","version":0,"key_rated":true}],"rounds":{"`+release4Fence+`":{"key":"","newest":""}},
-		"longest_per":{"total":3,"per_key":4,"changed_at":"2024-01-01T00:00:00Z"},"release4_seen_at":"2024-01-01T00:00:00Z",
+		"holders":[{"ticket":"","run":"","version":0,"key_rated":true}],
+		"longest_per":{"total":3,"per_key":4,"changed_at":"2024-01-01T00:00:00Z"},
 		"sweep":{"at":"2024-01-01T00:00:00Z","holder_key":"a","holder_ticket":"t","starts_key":"b"}}`, encodeAsStored(t, l))
 }
 

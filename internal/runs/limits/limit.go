@@ -32,7 +32,7 @@ type limitState struct {
 	Holders   []holder                      `json:"holders,omitempty"`
 	Starts    startCountsByTime             `json:"starts,omitempty"`
 	KeyStarts map[string]startCountsByTime  `json:"key_starts,omitempty"`
-	Rounds    map[string]roundRobinPosition `json:"rounds,omitempty"` // each priority has its own round robin
+	Rounds    map[string]roundRobinPosition `json:"rounds,omitempty"` // by priority; older split limits also have a key that is no number
 	WakeAt    time.Time                     `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
 	PassedAt  time.Time                     `json:"passed_at,omitzero"`
 
@@ -40,10 +40,9 @@ type limitState struct {
 	IsSplit    bool           `json:"split,omitempty"`
 	// Stamp orders the commits of passes. It increases with each one, and is at least PassedAt in Unix microseconds. So unlike Version, it
 	// keeps increasing if the document is deleted and created again. Each record of starts has a stamp, so that a late write cannot replace
-	// newer starts with older ones. Release 4 updates PassedAt but not Stamp, which is how loadLimit detects a pass of that release.
-	Stamp          int64         `json:"stamp,omitempty"`
-	Release4SeenAt time.Time     `json:"release4_seen_at,omitzero"`
-	Sweep          sweepPosition `json:"sweep,omitzero"`
+	// newer starts with older ones.
+	Stamp int64         `json:"stamp,omitempty"`
+	Sweep sweepPosition `json:"sweep,omitzero"`
 }
 
 // longestPeriods has the longest Quota.Per among a limit's current and recent quotas, for the total and for any key. Starts are kept for
@@ -141,12 +140,8 @@ func (l *limitState) checkForDamage() error {
 	return nil
 }
 
-// deriveHeader sets the status and the other derived fields, including the release4Fence of a split limit. Call it before a commit.
+// deriveHeader sets the status and the other derived fields. Call it before a commit.
 func (l *limitState) deriveHeader() {
-	delete(l.Rounds, release4Fence)
-	if l.IsSplit {
-		l.Rounds = setInMap(l.Rounds, release4Fence, roundRobinPosition{})
-	}
 	l.DefinitionID = "limit"
 	l.Status = statusIdle
 	switch {

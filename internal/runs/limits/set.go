@@ -196,9 +196,6 @@ func (s *Set) loadLimit(ctx context.Context, name string) (*limitState, error) {
 		return nil, err
 	}
 	l.noteLongestPeriods(s.now())
-	if l.PassedAt.UnixMicro() > l.Stamp { // release 4 made the last pass; it may still be running, even if that pass was long ago
-		l.Release4SeenAt = s.now()
-	}
 	return l, l.checkForDamage()
 }
 

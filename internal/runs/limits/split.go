@@ -2,7 +2,6 @@ package limits
 
 import (
 	"context"
-	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/storage/runformat"
@@ -26,16 +25,6 @@ var defaultSplitThresholds = splitThresholds{holders: 100, keys: 1000, entries: 
 
 // SplitAtAnySize sets all thresholds for splitting to zero, so that a test needs only a few runs to split a limit. Call it before any pass.
 func (s *Set) SplitAtAnySize() { s.thresholds = splitThresholds{} }
-
-// release4GracePeriod is how long a large limit stays unsplit after a pass of release 4 was seen. Release 4 cannot serve a split limit, so
-// splitting during a rolling deploy would break the old engines and a rollback. A limit whose document is full is split regardless, because
-// release 4 admits nothing then either.
-const release4GracePeriod = 24 * time.Hour
-
-// release4Fence is a key that a split limit has in Rounds, to stop release 4 from serving it. That release does not count the records, and
-// so would exceed the quotas. It expects the keys of Rounds to be numbers, so it fails to decode the limit and quotes this text in its
-// error. Storing a quota that admits nothing would not suffice, because SetQuota or a restart of release 4 would replace that quota.
-const release4Fence = "(this limit is split and needs a newer mongostore; upgrade this process instead of repairing the limit)"
 
 // planMove reports whether this pass must call moveToRecords, and with which holders.
 //
@@ -61,7 +50,7 @@ func (p *admissionPass) planMove(runs map[string]runState, u *limitUsage) (movab
 		mustMove = needsSpace || entries > above.entries
 		p.hasLimitChanged = p.hasLimitChanged || mustMove
 		p.needsImmediateRepeat = p.needsImmediateRepeat || needsSpace
-	case needsSpace, isLarge && p.now.Sub(l.Release4SeenAt) >= release4GracePeriod:
+	case needsSpace, isLarge:
 		l.IsSplit = true
 		l.Sweep = sweepPosition{At: p.now}
 		p.hasLimitChanged = true

@@ -67,25 +67,22 @@ type State struct {
 	Labels         map[string]string `json:"labels,omitempty"`
 	Carried        map[string]string `json:"carried,omitempty"`
 	Parent         ParentLink        `json:"parent,omitzero"`
-	CleanVersion   int64             `json:"clean_version,omitempty"` // the latest version at which the run was marked clean
-	BusyPeriods    []Period          `json:"busy_periods,omitempty"`  // when engines were too busy to start a schedule's runs
-	ChosenTime     time.Time         `json:"chosen_time,omitzero"`    // the scheduled time of a schedule's newest run
-	Zone           PlanZone          `json:"zone,omitzero"`           // of a fixed schedule's last and next time
-	Ticket         Ticket            `json:"ticket,omitzero"`         // from StartOptions
-	Tickets        []IssuedTicket    `json:"tickets,omitzero"`        // not nil once the run has had a ticket
-	// TicketsRespected is a delivery of the wake event up to which no step has begun while its ticket was waiting for a slot; see
-	// recordNoWaitingStepBegan.
-	TicketsRespected Delivery      `json:"tickets_respected,omitzero"`
-	AncestorLimits   []string      `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
-	Restarts         int64         `json:"restarts,omitempty"`        // counts reruns and ContinueAsNew
-	StartAt          time.Time     `json:"start_at,omitzero"`         // the end of the run's delay
-	Timeout          time.Duration `json:"timeout,omitempty"`         // from StartOptions
-	Deadline         time.Time     `json:"deadline,omitzero"`         // zero until the run may begin
-	TimedOut         bool          `json:"timed_out,omitempty"`       // a deadline has set Cancel
-	HasOldTickets    bool          `json:"has_old_tickets,omitempty"` // Tickets still belongs to the run that Rerun replaced
-	FirstOptions     FirstOptions  `json:"first_options,omitzero"`    // the options with which the run began
-	FirstInput       Payload       `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
-	CancelReceipt    CancelReceipt `json:"cancel_receipt,omitzero"`
+	CleanVersion   int64             `json:"clean_version,omitempty"`   // the latest version at which the run was marked clean
+	BusyPeriods    []Period          `json:"busy_periods,omitempty"`    // when engines were too busy to start a schedule's runs
+	ChosenTime     time.Time         `json:"chosen_time,omitzero"`      // the scheduled time of a schedule's newest run
+	Zone           PlanZone          `json:"zone,omitzero"`             // of a fixed schedule's last and next time
+	Ticket         Ticket            `json:"ticket,omitzero"`           // from StartOptions
+	Tickets        []IssuedTicket    `json:"tickets,omitzero"`          // not nil once the run has had a ticket
+	AncestorLimits []string          `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
+	Restarts       int64             `json:"restarts,omitempty"`        // counts reruns and ContinueAsNew
+	StartAt        time.Time         `json:"start_at,omitzero"`         // the end of the run's delay
+	Timeout        time.Duration     `json:"timeout,omitempty"`         // from StartOptions
+	Deadline       time.Time         `json:"deadline,omitzero"`         // zero until the run may begin
+	TimedOut       bool              `json:"timed_out,omitempty"`       // a deadline has set Cancel
+	HasOldTickets  bool              `json:"has_old_tickets,omitempty"` // Tickets still belongs to the run that Rerun replaced
+	FirstOptions   FirstOptions      `json:"first_options,omitzero"`    // the options with which the run began
+	FirstInput     Payload           `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
+	CancelReceipt  CancelReceipt     `json:"cancel_receipt,omitzero"`
 
 	// UnreachedPayments holds the begun steps with PaymentRole that the workflow function stopped reaching after a deploy. It maps
 	// each step's name to the generation in which that happened.

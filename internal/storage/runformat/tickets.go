@@ -45,9 +45,3 @@ type IssuedTicket struct {
 
 // IsWaiting reports whether the ticket has no slot yet.
 func (t IssuedTicket) IsWaiting() bool { return t.State == TicketWaiting }
-
-// Delivery identifies a version of a run, and the latest attempt to deliver its wake event at that version.
-type Delivery struct {
-	Version int64 `json:"version"`
-	Attempt int   `json:"attempt,omitempty"` // 0 if the event is new
-}
