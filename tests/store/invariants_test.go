@@ -122,7 +122,7 @@ func checkLease(t *testing.T, doc bson.Raw) {
 		require.Equal(t, bson.TypeDouble, doc.Lookup("lease", "until").Type, "lease of %s", doc)
 		attempts, _ := doc.Lookup("lease", "attempts").AsInt64OK()
 		untried := doc.Lookup("lease", "carry").Type != 0 || doc.Lookup("lease", "timer").Type != 0 // the lease scope ran out of time, or only a timer is failing
-		require.True(t, attempts > 0 || untried || isPaused(doc) || doc.Lookup("lease", "revoked_until").Type != 0, "lease of %s", doc)
+		require.True(t, attempts > 0 || untried || doc.Lookup("lease", "revoked_until").Type != 0, "lease of %s", doc)
 		token := doc.Lookup("lease", "token")
 		require.True(t, token.Type == 0 || token.StringValue() != "", "lease of %s", doc)
 	}

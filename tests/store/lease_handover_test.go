@@ -233,7 +233,7 @@ var handoverTests = tests{
 
 	"PausedExecutionIsNotLeased": func(t *testing.T, b *bundle) {
 		o := b.create(t, "o-1")
-		b.set(t, "o-1", d("paused_at", seconds(b.clock.Now()))) // a pause that began under a lease leaves no lease behind
+		b.set(t, "o-1", d("paused_at", seconds(b.clock.Now())))
 		f := startHandoverFixture(t, b, mongostore.RelayConfig{}, nil)
 		f.commitLocally(t, o, emit("a"))
 		_, err := f.store.Resume(t.Context(), "o-1")

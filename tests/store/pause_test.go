@@ -61,6 +61,14 @@ var pauseTests = tests{
 		require.Equal(t, 1, l.Attempt)
 	},
 
+	"ResumeEndsABackoffThatIsStoredAsEndless": func(t *testing.T, b *bundle) {
+		b.create(t, "o", emit("x"))
+		requireChanges(t, true, b.store.Pause, "o")
+		b.set(t, "o", d("lease", d("until", b.doc(t, "o").Lookup("due_at").Double())))
+		requireChanges(t, true, b.store.Resume, "o")
+		require.Equal(t, 1, b.claimOnly(t).Attempt)
+	},
+
 	"LeavesNoTraceOnAnIdleExecution": func(t *testing.T, b *bundle) {
 		o := newOrder("o")
 		o.Status = "DONE"
@@ -237,7 +245,6 @@ var retryNowTests = tests{
 		requireChanges(t, false, b.store.RetryNow, "o")
 	},
 
-	// The documentation of earlier releases told operators to pause like this.
 	"RecoversAnExecutionThatWasPausedByHand": func(t *testing.T, b *bundle) {
 		b.create(t, "o", emit("x"))
 		b.set(t, "o", d("lease.until", seconds(b.clock.Now().Add(30*day))))

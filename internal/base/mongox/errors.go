@@ -30,7 +30,6 @@ const (
 	CodeAtlasError            = 8000  // any Atlas-specific error: authentication, privileges, quota
 	CodeObjectTooLarge        = 10334 // the document would exceed 16 MiB
 	CodeInterrupted           = 11601 // the operation was killed
-	CodeIndexBuildInProgress  = 12587
 	CodeUpdateTooLarge        = 17419 // the updated document would exceed 16 MiB
 )
 

@@ -36,22 +36,17 @@ func PausedSince(doc bson.Raw) (since float64, isPaused bool) {
 func Committed(id string) bson.D { return append(ByID(id), excludeUncommittedFilter) }
 
 // rescheduleStages returns the stages that recompute due_at and stuck_at for a caller that does not hold the lease. The stages
-// first extend the backoff (lease.until) in two cases:
-//   - If Interrupt has revoked a lease, the backoff lasts until the time that saveRevokedLeaseStage saved. Otherwise a second
-//     handler could start while the interrupted handler is still running.
-//   - If the execution is paused and has no holder, the backoff lasts until PausedDueAt. Otherwise a relay of an earlier release,
-//     which ignores paused_at, would deliver the execution's entries.
+// first extend the backoff (lease.until) to the time that saveRevokedLeaseStage saved, if Interrupt has revoked a lease. Otherwise a
+// second handler could start while the interrupted handler is still running.
 func (r *Rules) rescheduleStages(now float64) bson.A {
 	const revokedUntil = "$revoked_until"
 	waiting := mergeObjects(subdocumentIfPresentExpr("$lease"),
 		bson.D{e("until", op("$max", bson.A{timeOrNullExpr("$lease.until"), revokedUntil})), e("revoked_until", revokedUntil)})
-	endless := mergeObjects(subdocumentIfPresentExpr("$lease"), op("until", PausedDueAt))
 	return bson.A{
 		op("$set", bson.D{
 			e("lease", cond(and(isTimeExpr(revokedUntil), compare(revokedUntil, "$gt", now)), waiting, ifNull("$lease", removeField))),
 			e("revoked_until", removeField),
 		}),
-		setLeaseStage(cond(and(isPausedExpr, hasNoHolderExpr), endless, ifNull("$lease", removeField))),
 		r.WithSplitLeases().recomputeDueTimesStage(now), recomputeStuckAtStage,
 	}
 }
@@ -92,9 +87,9 @@ func (r *Rules) ResumeAfterRestore(now float64) (conditions bson.D, update bson.
 	return append(conditions, pausedAfterRestoreFilter), update
 }
 
-// Resume returns the conditions and update that end a pause and any backoff. The update also moves the time of an entry's first
-// failure (lease.since) forward by the duration of the pause. Otherwise the pause would count as time spent failing, and after a
-// long pause a single further error could dead-letter the entry.
+// Resume returns the conditions and update that end a pause and any backoff. In older documents, the backoff of a paused execution lasts
+// until PausedDueAt. The update also moves the time of an entry's first failure (lease.since) forward by the duration of the pause.
+// Otherwise the pause would count as time spent failing, and after a long pause a single further error could dead-letter the entry.
 func (r *Rules) Resume(now float64) (conditions bson.D, update bson.A) {
 	pausedFor := op("$subtract", bson.A{now, ifNull(timeOrNullExpr("$paused_at"), now)})
 	skipPause := func(state string) bson.D {

@@ -63,16 +63,11 @@ func (s slowServer) awaitListed(t *testing.T, name string) {
 
 var replacementSpec = indexes.Spec{Name: "at_partial", Keys: indexes.Ascending("at"), PartialField: "at", Replaces: "at"}
 
-// legacyOptions returns a new builder on each call, because the driver's CreateMany modifies it.
-func legacyOptions() *options.IndexOptionsBuilder {
-	return options.Index().SetName("at").SetSparse(true)
-}
-
 // Only one process builds the new index. The other processes see it listed before it is ready.
 func TestLegacyIndexStaysUntilReplacementIsReady(t *testing.T) {
 	t.Parallel()
 	s := startSlowServer(t)
-	require.NoError(t, addIndex(t.Context(), s.coll, replacementSpec.Keys, legacyOptions()))
+	require.NoError(t, addIndex(t.Context(), s.coll, replacementSpec.Keys, options.Index().SetName("at").SetSparse(true)))
 	s.setHangMode(t, "alwaysOn")
 	first := s.startCreate(t, replacementSpec)
 	s.awaitListed(t, "at_partial")
@@ -82,25 +77,4 @@ func TestLegacyIndexStaysUntilReplacementIsReady(t *testing.T) {
 	require.NoError(t, <-first)
 	require.NoError(t, <-second)
 	require.ElementsMatch(t, []string{"_id_", "at_partial"}, indexNames(t, s.coll))
-}
-
-// A process of an earlier release may still be building its indexes when a newer process tries to drop them.
-func TestCreateDoesNotAbortConcurrentBuild(t *testing.T) {
-	t.Parallel()
-	s := startSlowServer(t)
-	require.NoError(t, <-s.startCreate(t, replacementSpec))
-	s.setHangMode(t, "alwaysOn")
-	theirs := make(chan error, 1)
-	go func() {
-		_, err := s.coll.Indexes().CreateMany(context.WithoutCancel(t.Context()), []mongo.IndexModel{
-			{Keys: replacementSpec.Keys, Options: legacyOptions()}, {Keys: indexes.Ascending("due"), Options: options.Index().SetName("due").SetSparse(true)},
-		})
-		theirs <- err
-	}()
-	s.awaitListed(t, "at")
-	require.NoError(t, <-s.startCreate(t, replacementSpec))
-	s.setHangMode(t, "off")
-	require.NoError(t, <-theirs)
-	require.NoError(t, <-s.startCreate(t, replacementSpec))
-	require.ElementsMatch(t, []string{"_id_", "at_partial", "due"}, indexNames(t, s.coll))
 }

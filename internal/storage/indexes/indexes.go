@@ -127,15 +127,15 @@ func planIndexChanges(coll string, specs []Spec, have []bson.Raw) (models []mong
 	return models, replaced, nil
 }
 
-// dropIndexes drops the named indexes. A leftover index is harmless, so it is not an error if an index is
-// missing or still being built, or if the user may not drop it.
+// dropIndexes drops the named indexes. A leftover index is harmless, so it is not an error if an index is missing, or if the user may not
+// drop it.
 func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context.Context, context.CancelFunc), coll *mongo.Collection, names []string) error {
-	// Use one command per index. A combined drop could abort another process's build of the same indexes.
+	// Use one command per index. A combined drop would fail as a whole if another process had just dropped one of them.
 	for _, name := range names {
 		dropCtx, cancel := withTimeout(ctx)
 		err := coll.Indexes().DropOne(dropCtx, name)
 		cancel()
-		if err != nil && !mongox.HasCode(err, mongox.CodeIndexNotFound, mongox.CodeIndexBuildInProgress, mongox.CodeUnauthorized) {
+		if err != nil && !mongox.HasCode(err, mongox.CodeIndexNotFound, mongox.CodeUnauthorized) {
 			return err
 		}
 	}
