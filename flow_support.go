@@ -86,8 +86,8 @@ func (f flowSupport) Queue(name string) (*Store, error) {
 	})
 }
 
-// Limits returns the store for the concurrency and rate limits of this queue. The limits are kept apart from the runs, because
-// earlier releases would mistake them for runs, and the limits' timers would have to wait for workers that are busy with runs.
+// Limits returns the store for the concurrency and rate limits of this queue. The limits are kept apart from the runs, so that the limits'
+// timers need not wait for workers that are busy with runs.
 func (f flowSupport) Limits() (*Store, error) {
 	return f.derive(runformat.LimitsPrefix, "executions", func(limits *Store) { limits.flow.holdsLimits = true })
 }

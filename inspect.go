@@ -31,8 +31,8 @@ type Inspection struct {
 	// Trace holds the execution's history as raw BSON steps, oldest first. ReadTrace returns them decoded.
 	Trace []bson.Raw
 	// TraceTimes holds, for each step of Trace, when it was committed or appended, by the writer's Config.Clock and
-	// to the millisecond. A time is zero if it is unknown: at most the latest 256 are kept, and the Python library
-	// harel and earlier releases store none.
+	// to the millisecond. A time is zero if it is unknown: at most the latest 256 are kept, older steps have none, and the Python library
+	// harel stores none.
 	TraceTimes []time.Time
 	// Processed is the number of event IDs kept for deduplication. Bytes is the size of the document.
 	Processed, Bytes int

@@ -54,9 +54,8 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 // offerHandover reserves a worker and adds a lease to the commit. It returns nil if the commit should not take the
 // lease.
 //
-// The lease is stored like that of a claim, so relays of earlier releases respect it. The lease's duration counts from
-// when the commit is sent. If it counted from the reply, a handler could start after a slow commit although the stored
-// lease had expired and another relay had taken over.
+// The lease is stored like that of a claim. The lease's duration counts from when the commit is sent. If it counted from the reply, a
+// handler could start after a slow commit although the stored lease had expired and another relay had taken over.
 func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
 	a.NewLease = nil // a repeated commit may still carry the lease of its first send
 	relays := s.relays.all()

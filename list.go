@@ -154,7 +154,7 @@ func (o ListOptions) validate() error {
 
 // filterDigest hashes the filter, so that a cursor from another filter can be rejected.
 func (o ListOptions) filterDigest() []byte {
-	optional := "" // these filters add nothing to the hash when unset, so that cursors of earlier releases stay valid
+	optional := "" // these filters add nothing to the hash when unset, so that the cursors that users have kept stay valid
 	if len(o.Labels) > 0 {
 		optional = fmt.Sprintf(" %q", o.Labels)
 	}

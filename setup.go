@@ -156,7 +156,7 @@ func (s *Store) warnIfSettingsDiffer(ctx context.Context) {
 }
 
 // logSettingsMismatch logs a warning if a stored setting differs from this store's. A setting that is missing
-// from stored is ignored, because another release may not record it.
+// from stored is ignored, because an older record may lack it.
 func (s *Store) logSettingsMismatch(stored bson.Raw) {
 	own := rawbson.MustMarshal(s.sharedSettings())
 	var differs []string

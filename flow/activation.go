@@ -260,8 +260,8 @@ func (r *run) isAtFirstWakeEvent() bool {
 	return r.Version == 1 || r.Version == 2 && r.Ticket.Limit != "" && r.Wakeups == 1
 }
 
-// loadState reads the checkpoints and restores the state of the calls. It reads them even if event.Attempt is 1, because earlier releases
-// reset that count during a shutdown. An apparent first delivery may thus follow completed steps, which must not be repeated.
+// loadState reads the checkpoints and restores the state of the calls. It reads them even if event.Attempt is 1, because in older runs a
+// shutdown may have reset that count. An apparent first delivery may thus follow completed steps, which must not be repeated.
 func (a *activation) loadState() (err error) {
 	if a.history == nil {
 		if a.history, err = a.checkpoints.ReadHistory(a.ctx, a.generationID(), a.histories.Take(a.generationID())); err != nil {

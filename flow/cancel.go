@@ -19,7 +19,7 @@ import (
 // is earlier. reason is empty unless Engine.CancelWith has cancelled the run. A child of StartChild inherits both from its parent. The
 // results are zero until a call of this branch has returned ErrCancelled, so they are the same on every replay.
 //
-// If a process of an earlier release has cancelled the run, reason may be empty and at inexact.
+// An older run may be stored without these details. Then reason is empty, and at may be inexact.
 func (c *Context) Cancellation() (at time.Time, reason string) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
@@ -38,8 +38,8 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 	return cause.At, cause.Reason
 }
 
-// cancellationOf returns the time and the reason of r's cancellation. If an earlier release has cancelled r without storing them, the time
-// is the deadline for a run that has timed out, and otherwise the moment at which a call returned ErrCancelled.
+// cancellationOf returns the time and the reason of r's cancellation. If r lacks them, as an older run may, the time is the deadline for a
+// run that has timed out, and otherwise the moment at which a call returned ErrCancelled.
 func (a *activation) cancellationOf(r *run) cancellation {
 	var at time.Time
 	a.locked(func() {
@@ -214,8 +214,7 @@ func (s *cleanState) endsCleanLocked(hasFailed bool) bool {
 }
 
 // isClean reports whether every attempt that had begun at the run's last commit has a stored outcome. CleanVersion holds the Version at
-// which the run was last marked clean. A boolean would not work, because earlier releases would execute steps without clearing it. Their
-// commits do raise Version, so that CleanVersion no longer matches.
+// which the run was last marked clean. The mark thus ends with any commit that does not renew it.
 func (r *run) isClean() bool {
 	return r.CleanVersion == r.Version || r.Status != runformat.Running && !r.Blocked.Pending && !r.hasInterruptedRetry() &&
 		!r.IsQueuedInDoubt()

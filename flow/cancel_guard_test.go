@@ -93,13 +93,12 @@ func TestCancelDoesNotHideAStepThatAnEngineHasBegun(t *testing.T) {
 			f.clock.Advance(2 * time.Hour)
 			f.drain(operator)
 		},
-		"bury and requeue": func(f *fixture, operator *flow.Engine) {
-			f.clock.Advance(2 * time.Hour)
-			stored, err := operator.Store().Inspect(f.ctx(), "r")
-			require.NoError(f.t, err)
-			require.NoError(f.t, operator.Store().Bury(f.ctx(), stored.Outbox[0], errors.New("crashes")))
-			_, err = operator.Store().Requeue(f.ctx(), stored.Outbox[0])
-			require.NoError(f.t, err)
+		"bury and requeue": func(f *fixture, operator *flow.Engine) { buryAndRequeue(f, operator.Store(), operator.Store()) },
+		"bury without a mark, and requeue": func(f *fixture, operator *flow.Engine) {
+			buryAndRequeue(f, ordinaryStoreOfRuns(f), operator.Store())
+		},
+		"bury, and requeue without a mark": func(f *fixture, operator *flow.Engine) {
+			buryAndRequeue(f, operator.Store(), ordinaryStoreOfRuns(f))
 		},
 	}
 	for name, lose := range loseEngine {
@@ -130,6 +129,25 @@ func TestCancelDoesNotHideAStepThatAnEngineHasBegun(t *testing.T) {
 			})
 		})
 	}
+}
+
+// buryAndRequeue lets the lease of the run "r" expire, and resets the attempt count of its wake event.
+func buryAndRequeue(f *fixture, burying, requeuing *mongostore.Store) {
+	f.clock.Advance(2 * time.Hour)
+	stored, err := burying.Inspect(f.ctx(), "r")
+	require.NoError(f.t, err)
+	require.NoError(f.t, burying.Bury(f.ctx(), stored.Outbox[0], errors.New("crashes")))
+	requeued, err := requeuing.Requeue(f.ctx(), stored.Outbox[0])
+	require.NoError(f.t, err)
+	require.Equal(f.t, 1, requeued)
+}
+
+// ordinaryStoreOfRuns opens the runs without an engine. Such a store does not mark an event as buried.
+func ordinaryStoreOfRuns(f *fixture) *mongostore.Store {
+	store, err := mongostore.New(f.client, mongostore.Config{Database: f.db, Prefix: "flow_", Clock: f.clock})
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { require.NoError(f.t, store.Close(context.Background())) })
+	return store
 }
 
 // The late claim has read the wake event before its first attempt, and finds no lease when it writes.
@@ -230,7 +248,7 @@ func TestCancelledRunStoresItsErrorOnce(t *testing.T) {
 	})
 }
 
-func TestCancelDoesNotHideAStepThatAnEarlierReleaseMayHaveBegun(t *testing.T) {
+func TestCancelDoesNotHideAStepOfARunWithoutCleanVersion(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, funcOfOneStep(failTimes(0)))

@@ -134,7 +134,7 @@ func TestOldBinaryLeavesUnknownWorkflowToNewBinary(t *testing.T) {
 	})
 }
 
-func TestSnapshotFieldsOfLaterReleaseSurviveEveryCommit(t *testing.T) {
+func TestUnknownSnapshotFieldsSurviveEveryCommit(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			return 0, flow.Parallel(c,

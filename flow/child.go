@@ -400,7 +400,7 @@ func (c *Context) awaitChild(ch childRef) *checkpoint {
 }
 
 // reopenChildOrReadResult reopens the child if Resume has asked for that, and returns a checkpoint if the child has finished or is gone. A
-// resumed parent cannot just wait to be notified, because earlier releases drop a result that arrives while the parent is FAILED.
+// resumed parent cannot just wait to be notified, because an older parent may lack a result that arrived while it was FAILED.
 func (c *Context) reopenChildOrReadResult(name string, call stepOrChildRef, since time.Time) *checkpoint {
 	a := c.activation
 	c.confirmHistoryIsComplete()
@@ -609,8 +609,8 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 // deletion resets it. So this run's earlier generations all had a lower Restarts. If another generation with an equal or higher one has
 // started child, that generation belongs to a deleted run.
 //
-// Earlier releases record the count only in the suffix that ChildID appends. A run without StartedAt comes from a release that has no count
-// at all, so none of its children counts as a leftover.
+// An older child has the count only in the suffix that ChildID appends. A run without StartedAt has no count at all, so none of its
+// children counts as a leftover.
 func (a *activation) isLeftover(child *run) bool {
 	r := a.initial
 	link := child.Parent

@@ -686,8 +686,8 @@ func TestChildrenOfEachGenerationOfADeletedRunAreReplaced(t *testing.T) {
 			require.ErrorContains(t, rerun("custom"), "did not start", "the run that started this child was not deleted")
 			require.NoError(t, e.Delete(f.ctx(), "r"))
 
-			asEarlierRelease := bson.M{"data": bson.M{"$replaceOne": bson.M{"input": "$data", "find": `,"restarts":1`, "replacement": ""}}}
-			_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "r/c~1", bson.A{bson.M{"$set": asEarlierRelease}})
+			dropRestarts := bson.M{"data": bson.M{"$replaceOne": bson.M{"input": "$data", "find": `,"restarts":1`, "replacement": ""}}}
+			_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "r/c~1", bson.A{bson.M{"$set": dropRestarts}})
 			require.NoError(t, err)
 		}
 	})
@@ -808,7 +808,7 @@ func TestEndOfARunExaminesOnlyUnfinishedChildren(t *testing.T) {
 		}
 		require.Equal(t, 1, found)
 
-		require.NoError(t, runs.Indexes().DropOne(f.ctx(), "run_children")) // as before the first Setup of this release
+		require.NoError(t, runs.Indexes().DropOne(f.ctx(), "run_children")) // as in an older database
 		start(f, parent, "unindexed", 0)
 		f.drain(e)
 		for _, id := range []string{"r", "unindexed"} {
@@ -858,7 +858,7 @@ func TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile(t *testing.T) {
 				if test.deletesChild {
 					require.NoError(t, e.Delete(t.Context(), "c"))
 				}
-				if test.dropsResult { // as an earlier release does
+				if test.dropsResult { // as in an older run
 					_, err := f.client.Database(f.db).Collection("flow_checkpoints").DeleteMany(t.Context(), bson.M{"_id.name": "child c"})
 					require.NoError(t, err)
 				}

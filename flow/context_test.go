@@ -145,8 +145,8 @@ func TestIdempotencyKeyIdentifiesStepRunAndGeneration(t *testing.T) {
 	})
 }
 
-// A release that derived other keys would repeat the effects of the steps that an upgrade interrupts.
-func TestIdempotencyKeyIsTheSameInEveryRelease(t *testing.T) {
+// Other keys would repeat the effects of the steps that an upgrade interrupts.
+func TestIdempotencyKeyDoesNotChange(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, run := startFunc(f, func(c *flow.Context) (string, error) {
 			return flow.Step(c, "charge", func(ctx context.Context) (string, error) { return flow.IdempotencyKey(ctx), nil })

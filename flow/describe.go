@@ -18,8 +18,8 @@ type Description struct {
 	// Summary is the run as mongostore.Store.List returns it. Status is RUNNING, WAITING, RETRYING, DONE, FAILED or CANCELLED.
 	// ActivePath names the calls that the run waits for, and Outcome is its error.
 	Summary mongostore.Summary
-	// StartedAt is when the run was started, by Config.Clock. For a run that an earlier release started, it is in whole
-	// seconds, and ContinueAsNew renews it.
+	// StartedAt is when the run was started, by Config.Clock. For an older run that is stored without this time, it is in whole seconds, and
+	// ContinueAsNew renews it.
 	StartedAt time.Time
 	// Checkpoints are the calls that have returned since the run started or last continued as new, oldest first.
 	Checkpoints []Checkpoint
@@ -44,14 +44,13 @@ type Description struct {
 	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
 	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
 	//
-	// IgnoreCancel in Options.Step does not count. A step is not listed if its first attempt ended in a crash, or if an earlier release that
-	// does not record IgnoreCancel executed it.
+	// IgnoreCancel in Options.Step does not count. A step is not listed if its first attempt ended in a crash, or if it is an older step that
+	// is stored without its IgnoreCancel.
 	UnreachedPayments []string
 	// Period is the number of the described period, and EndedPeriods are those that Options.KeepPeriods has kept, oldest first.
 	Period       int
 	EndedPeriods []Period
-	// MissingCheckpoints is how many checkpoints of an ended period are gone, for example because an engine of an earlier release has deleted
-	// them. Checkpoints and Actions are then incomplete.
+	// MissingCheckpoints is how many checkpoints of an ended period are gone. Checkpoints and Actions are then incomplete.
 	MissingCheckpoints int
 
 	input      *describedInput // a pointer, so that printing a Description does not print the input
@@ -87,7 +86,7 @@ type Attempt struct {
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string
-	// At is when the signal was sent, by the sender's Config.Clock. It is zero if an earlier release sent it.
+	// At is when the signal was sent, by the sender's Config.Clock. It is zero for an older signal that is stored without a time.
 	At time.Time
 	// Dropped means that the payload is gone. A run lists its latest 20 dropped signals.
 	Dropped bool

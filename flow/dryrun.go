@@ -529,8 +529,8 @@ func (l *cancelPlan) allowsExtraCall(name string) bool {
 // This section limits how far a cancelled run continues in order to reach its checkpoints. Such a run makes no extra calls for checkpoints
 // that its function need not undo, and must not begin a new payment by mistake. A payment is a step with its own IgnoreCancel.
 
-// missesPayment reports whether the dry run d has missed a payment that has begun. Releases 3 and 4 of this library stored no role with a
-// step. Such a step may be a payment, so it counts as one.
+// missesPayment reports whether the dry run d has missed a payment that has begun. An older step that is stored without a role may be a
+// payment, so it counts as one.
 func (dr *dryRunner) missesPayment(d dryRun) bool {
 	return slices.ContainsFunc(dr.activation.begunSteps(runformat.PaymentRole, ""), func(name string) bool {
 		return d.stepsByName[runformat.ParseCall(name).Name] == nil

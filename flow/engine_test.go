@@ -27,7 +27,7 @@ func TestUpgradeExecutesRunsWhileTheNewIndexesBuild(t *testing.T) {
 	f := &fixture{t: t, server: mongotest.Standalone(t)}
 	f.client, f.db = f.server.Database(t)
 	before := f.engineOn(f.client, mongostore.Config{}, flow.Options{})
-	require.NoError(t, before.Store().Setup(t.Context())) // as an earlier release leaves the queue
+	require.NoError(t, before.Store().Setup(t.Context())) // an older queue has only the store's indexes
 	proxy, built := mongotest.NewProxy(t, f.server.Addr(t)), make(chan struct{})
 	proxy.OnRequest(mongotest.Always(mongotest.Hold(built), "createIndexes"))
 	e := f.engineOn(f.server.Client(t, mongotest.Through(proxy)), mongostore.Config{}, flow.Options{})

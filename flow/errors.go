@@ -149,7 +149,7 @@ func findCode(err error) (code Code, _ error) {
 	return code, nil
 }
 
-// A Code is stored as a prefix of the failure's text, because earlier releases pass only the text from a child to its parent.
+// A Code is stored as a prefix of the failure's text, so it reaches every place that the text reaches, such as a child's parent.
 const (
 	beforeCode = "[flow code "
 	afterCode  = "] "

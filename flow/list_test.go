@@ -111,7 +111,7 @@ func TestListHasScheduledRunsButNoSchedules(t *testing.T) {
 		require.Empty(t, f.listIDs(e, flow.ListOptions{Workflow: "schedule backup"}))
 
 		_, err = f.client.Database(f.db).Collection("flow_executions").
-			UpdateOne(f.ctx(), bson.M{"_id": "schedule backup"}, bson.M{"$unset": bson.M{"run": 1}}) // as the first releases of flow store it
+			UpdateOne(f.ctx(), bson.M{"_id": "schedule backup"}, bson.M{"$unset": bson.M{"run": 1}}) // the field is absent in older runs
 		require.NoError(t, err)
 		require.Equal(t, ids, f.listIDs(e, flow.ListOptions{}))
 	})

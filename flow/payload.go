@@ -133,8 +133,8 @@ func decodeAs[T any](e *Engine, p payload) (v T, err error) {
 }
 
 // To pack a payload is to store its JSON text as base64, which adds a third to its size. Normally the text is stored in a JSON string,
-// where escapes can double the size. Earlier releases would mistake a packed payload for the output of Config.Codec, so payloads are packed
-// only if their run would otherwise be too large.
+// where escapes can double the size. Operators cannot read a packed payload in the database, so payloads are packed only if their run would
+// otherwise be too large.
 
 // isSmallerWhenPacked reports whether p's JSON text takes less space as base64 than as an escaped JSON string.
 func isSmallerWhenPacked(p payload) bool {

@@ -349,7 +349,7 @@ func TestTypedAndRawIntegersAreKeptWhenReceivedAsAny(t *testing.T) {
 	})
 }
 
-func TestNumbersStoredByEarlierReleaseKeepTheirType(t *testing.T) {
+func TestNumbersStoredWithoutMarksKeepTheirType(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "job", func(_ *flow.Context, in []any) ([]any, error) { return in, nil }), "run", nil)

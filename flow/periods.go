@@ -70,7 +70,7 @@ type describedInput struct {
 }
 
 // DecodeInput decodes the input of the described period into v.
-// Returns ErrNotFound if the input was not kept, because an earlier release has ended the period or deleted its checkpoints.
+// Returns ErrNotFound if the input is not stored, as in an older period or one with MissingCheckpoints.
 // Returns ErrDamaged if the input does not decode.
 func (d *Description) DecodeInput(v any) error {
 	if d.input == nil || d.input.JSON == "" && d.input.Binary == nil {

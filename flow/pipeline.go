@@ -34,8 +34,8 @@ const (
 // stepsPerPipelineFlush makes a branch store its queue after every tenth step with MayRepeatAfterCrash. So if step 10 has no checkpoint, a
 // crashed process with the same code cannot have begun step 11, and a cancellation may skip step 11.
 //
-// Do not change the number, because old and new releases run together during a deploy. If they flushed at different steps, one could cancel
-// a step that the other had executed before it crashed, and the function would never undo that step.
+// Do not change the number, because stored runs depend on it. With another number, an engine could cancel a step that a crashed process had
+// executed, and the function would never undo that step.
 const stepsPerPipelineFlush = 10
 
 // These are the delays between queueing a first checkpoint and storing the queue. The delay lets fast steps share one insert. An engine

@@ -164,7 +164,7 @@ func (e *Engine) nudgeLimitIfQueued(ctx context.Context, r *run) {
 func isDecodableStartSignal(s signal) bool { return s.Starts && s.Error == "" }
 
 // needsRestartFor reports whether the run must start over instead of finishing with s unread. A signal from before Cancel does not count.
-// Such a signal can still have Starts set, because earlier releases do not clear the flag when they cancel.
+// In an older run, such a signal can still have Starts set.
 func (r *run) needsRestartFor(s signal) bool {
 	return isDecodableStartSignal(s) && (!r.Cancel || r.TimedOut || s.AfterCancel)
 }
@@ -249,12 +249,12 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 	return &finished, nil
 }
 
-// firstArguments returns the input and the options with which r began. An earlier release does not record them when it continues or
-// replaces a run. The results are then the latest ones, and areKnown is false.
+// firstArguments returns the input and the options with which r began. An older run that was continued or replaced may lack them. The
+// results are then the latest ones, and areKnown is false.
 func (r *run) firstArguments() (input payload, opts runformat.FirstOptions, areKnown bool) {
 	switch {
 	case r.FirstOptions.ValidIn != r.Generation:
-		isFirstGeneration := r.Restarts == 0 && !r.StartedAt.IsZero() // the release that lacks StartedAt does not count Restarts either
+		isFirstGeneration := r.Restarts == 0 && !r.StartedAt.IsZero() // a run without StartedAt has no count of Restarts either
 		return r.Input, runformat.FirstOptions{Labels: r.Labels, Timeout: r.Timeout}, isFirstGeneration
 	case r.FirstInput.JSON == "" && r.FirstInput.Binary == nil:
 		return r.Input, r.FirstOptions, true

@@ -185,7 +185,7 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 	}{
 		"failure": {func(f *fixture, e *flow.Engine) error { return e.Signal(f.ctx(), "r", "fails", true, "") }, []string{"a", "b"}},
 		"Cancel":  {func(f *fixture, e *flow.Engine) error { return e.Cancel(f.ctx(), "r") }, []string{"b"}},
-		"Cancel of an earlier release": {func(f *fixture, e *flow.Engine) error {
+		"a stored cancellation that has left Starts set": {func(f *fixture, e *flow.Engine) error {
 			patchSnapshot(f, e, "r", func(fields map[string]any) { fields["cancel"] = true })
 			return nil
 		}, []string{"b"}},
@@ -495,13 +495,13 @@ func TestRunStartsOverWithItsFirstInput(t *testing.T) {
 		patch func(fields map[string]any)
 		want  []int
 	}{
-		"started by this release":       {func(map[string]any) {}, []int{40, 1, 1}},
-		"started by an earlier release": {func(fields map[string]any) { delete(fields, "first_options") }, []int{40, 1, 1}},
-		"continued by an earlier release": {func(fields map[string]any) {
+		"with first_options":    {func(map[string]any) {}, []int{40, 1, 1}},
+		"without first_options": {func(fields map[string]any) { delete(fields, "first_options") }, []int{40, 1, 1}},
+		"continued, without first_options": {func(fields map[string]any) {
 			delete(fields, "first_options")
 			fields["restarts"] = 1
 		}, []int{40, 41, 42}},
-		"replaced by an earlier release, which keeps unknown members": {func(fields map[string]any) {
+		"with the first arguments of a replaced run": {func(fields map[string]any) {
 			fields["restarts"], fields["generation"], fields["first_input"] = 1, "659200800102030405060708", map[string]any{"json": "500"}
 		}, []int{40, 41, 42}},
 	} {

@@ -72,7 +72,7 @@ func (e engineControl) RetryNow(ctx context.Context, id string) error {
 			r.RetryRequests++
 		}
 		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		// If the run was resumed before, an earlier release may have dropped a child's result. Wake the run so that it fetches that result.
+		// An older run that was resumed before may lack a child's result. Wake the run so that it fetches that result.
 		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
 			r.forceWake(ch)
 		}
@@ -155,9 +155,7 @@ func (e *Engine) checkResumable(ctx context.Context, r *run) error {
 	return nil
 }
 
-// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so it is retried although its error stays stored. Do
-// not clear r.Failure here. An earlier release may replay the old names, and fail the run again without recording the failed calls. The
-// next Resume then finds them in r.Failure.
+// reopen makes a FAILED run due again. Each failed call gets a new checkpoint name, so it is retried although its error stays stored.
 func (r *run) reopen(ch *mongostore.Changes, now time.Time) {
 	for _, call := range r.failedCalls() {
 		if call.Child != "" {

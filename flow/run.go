@@ -21,8 +21,7 @@ const (
 	wakeTimerPath = "wake"
 )
 
-// run is the stored state of a run. The input and the unread signals are part of it because earlier releases expect them there. The
-// drawback is that each activation loads them, and they can be large.
+// run is the stored state of a run. Each activation loads it whole, although the input and the unread signals can be large.
 type run struct {
 	mongostore.Header
 	runformat.State

@@ -278,7 +278,7 @@ type zoneUpdate struct {
 // time. ok is true only if the data differ and that explains the planned time: s.next must still lead from the clock reading of the last
 // time to the clock reading of the planned time.
 func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePosition, planned time.Time) (u zoneUpdate, ok bool) {
-	isStale := !stored.Last.Equal(own.last) || !stored.Next.Equal(planned) // an earlier release moves the position, but not the zone
+	isStale := !stored.Last.Equal(own.last) || !stored.Next.Equal(planned) // in an older run, the zone may be of a past position
 	if stored.Name == "" || isStale || own.next.Equal(planned) {
 		return u, false
 	}

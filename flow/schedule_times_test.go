@@ -375,7 +375,7 @@ func TestUpdateOfZoneDataSkipsNoRunOfAScheduleThatWasStoredWithoutAZone(t *testi
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
-		// A function that returns times in UTC stores the same sleep as an earlier release.
+		// A function that returns times in UTC stores a sleep without a zone, as older runs have.
 		flow.Register[time.Time, int](e, "report", nil).Schedule("report", func(last time.Time) time.Time {
 			return last.Truncate(24 * time.Hour).Add(19 * time.Hour)
 		}, scheduledTime)
@@ -404,7 +404,7 @@ func TestUpdateOfZoneDataSkipsNoRunOfAScheduleThatBeganAfterTheNewInstant(t *tes
 	}
 }
 
-// An earlier release with newer data has moved the position, and left the zone. Its offsets must not make a deploy look like an update.
+// In an older run, the stored zone may be that of a past position. Its offsets must not make a deploy look like an update.
 func TestScheduleIgnoresTheZoneDataOfAnEarlierPosition(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -350,9 +350,9 @@ func (a *activation) keepUnreadSignalsTimely(wait string, state callState) callS
 	return state
 }
 
-// precedesCancellation reports whether s was stored before r was cancelled, or that order is unknown because an earlier release has
-// cancelled r. A guarded signal also precedes the cancellation if it is backdated to an earlier time. Otherwise no operator could supply
-// the signal for the held wait of a cancelled run.
+// precedesCancellation reports whether s was stored before r was cancelled, or that order is unknown because r is an older run without
+// FirstLaterSignal. A guarded signal also precedes the cancellation if it is backdated to an earlier time. Otherwise no operator could
+// supply the signal for the held wait of a cancelled run.
 func (st *signalState) precedesCancellation(r *run, s signal) bool {
 	cause := r.CurrentCancellation()
 	isSupplied := s.Backdated && s.At.Before(cause.At) && st.guard.Load().covers(s.Name)

@@ -61,7 +61,7 @@ type FailingRun struct {
 	Summary mongostore.Summary
 	// Call is "blocked", or the Pending.Name of the step that has been failing longest. Error is the text of its last failure.
 	Call, Error string
-	// Attempts is the number of the call's failed attempts, or 0 if an earlier release of this library made them.
+	// Attempts is the number of the call's failed attempts, or 0 if an older run is stored without that number.
 	Attempts int
 	// Since is when the call's first attempt failed.
 	Since time.Time

@@ -33,7 +33,7 @@ type StepOptions struct {
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip the step
 	// nor end its retries. Set it on a step that undoes an effect, on each step that your own code undoes, and on a step whose failed attempt
 	// may have had an effect. Prefer RegisterAction, because a deploy can make the function miss such a step. See
-	// docs/flow-reference.md#hand-written-compensation.
+	// docs/without-strict.md#hand-written-compensation.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated. The engine
 	// still waits for the attempt, and keeps its result. If the interrupted attempt returns any error, the step returns ErrCancelled, so set
@@ -510,8 +510,8 @@ func IdempotencyKey(ctx context.Context) string {
 // IdempotencyKey returns the key under which the described period has made or will make a call. call is the Name of a Checkpoint, a Pending
 // or an Attempt, such as "step charge", "action charge" or "undo charge". It may also name a step that the run has not reached yet.
 //
-// The result is empty if the call is no step, action or undo. After a Rewind by an earlier release that does not record keys, it is also
-// empty for the period's finished steps.
+// The result is empty if the call is no step, action or undo. It is also empty for the finished steps of an older period that began with a
+// Rewind and is stored without their keys.
 func (d *Description) IdempotencyKey(call string) string {
 	if key, isFinished := d.keysByCall[call]; isFinished {
 		return key

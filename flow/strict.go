@@ -216,8 +216,7 @@ const (
 	unchangedRemedy = "If the code has not changed, make it deterministic, for example by sorting the keys of a Go map."
 )
 
-// differenceBug returns the error for a missed call. causes.ParseDifference parses the error's first two lines. Keep the name of a new call
-// out of the first line: earlier releases group blocked runs by that line, and mask only one name in it.
+// differenceBug returns the error for a missed call. causes.ParseDifference parses the error's first two lines.
 func (a *activation) differenceBug(call, remedy string) error {
 	return bugf("workflow %q does not reach the stored call %q\n%s", a.initial.DefinitionID, call, remedy)
 }
@@ -286,7 +285,7 @@ func hasCallExpression(name string) string {
 // the dry run d has stopped. A call in a concurrent branch does not count. Nor does any call if d has reached a checkpoint that is newer
 // than missed: d has then passed the place of missed, and unchanged code would stop at a new call too.
 func (a *activation) newCallBefore(d dryRun, missed string) string {
-	branch := branchPath(a.initial.Calls[missed].Branch) // empty for a wait of an earlier release, so every branch counts
+	branch := branchPath(a.initial.Calls[missed].Branch) // an older wait lacks it, and then every branch counts
 	if cp := a.history.Get(missed); cp != nil {
 		branch = branchPath(cp.Branch)
 	}

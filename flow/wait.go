@@ -312,8 +312,8 @@ func (w waitCall) sourceCallName(s source) string {
 	return runformat.SelectSourceCall(w.name, s.signalName)
 }
 
-// addSelectSources records that a Select waits for its sources. Each signal gets a pending call of its own, because Engine.Signal in
-// earlier releases wakes a run only if a pending call names exactly that signal.
+// addSelectSources records that a Select waits for its sources. Each signal gets a pending call of its own, because Engine.Signal wakes a
+// run only if a pending call names exactly that signal.
 func (a *activation) addSelectSources(w waitCall, since time.Time) {
 	for _, s := range w.sources {
 		if s.child != nil {

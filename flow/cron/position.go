@@ -28,8 +28,8 @@ func (s schedule) applyZoneData(state *runformat.CronState) {
 	state.Next = later(state.Next, s.instantOf(s.nextWallTime(state.AfterLocal)))
 }
 
-// deriveAfterLocal computes AfterLocal for a state from an earlier release, which stores only instants. If this engine would compute a
-// different state.Next, it assumes that the stored one stands for the nearest wall time that matches the expression.
+// deriveAfterLocal computes AfterLocal for an older state, which has only instants. If this engine would compute a different state.Next, it
+// assumes that the stored one stands for the nearest wall time that matches the expression.
 func (s schedule) deriveAfterLocal(state *runformat.CronState) time.Time {
 	handled := s.reachedWallTime(state.After)
 	if s.next(state.After).Equal(state.Next) {

@@ -14,7 +14,7 @@ import (
 )
 
 // execute is the workflow function of a schedule's own run. Each generation starts the run for the time Due in its input, if any, waits for
-// the next time or an edit, and continues as new. The calls "step start" and "select next" are stored, so later releases must keep them.
+// the next time or an edit, and continues as new. The calls "step start" and "select next" are stored, so their names must not change.
 func (s *Schedules) execute(c *flow.Context, input json.RawMessage) (json.RawMessage, error) {
 	state, ok := runformat.ParseCronState(input)
 	if !ok {

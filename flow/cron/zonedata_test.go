@@ -137,7 +137,7 @@ func TestUpdateOfZoneDataRepeatsAndSkipsNoRun(t *testing.T) {
 	t.Parallel()
 	for _, u := range sparseUpdates[:mongotest.Scale(t, len(sparseUpdates), 1)] {
 		u.run(t, "", func(*updatedZone) {})
-		u.run(t, " of an earlier release", (*updatedZone).removeWallTime)
+		u.run(t, " without a stored wall time", (*updatedZone).removeWallTime)
 	}
 }
 

@@ -69,8 +69,7 @@ func KeepStoredSettings(ctx context.Context) context.Context { return hook.KeepS
 type skipSleepingKey struct{}
 
 // SkipSleepingRuns returns a context with which flow.Engine.Stats does not read the runs that only wait for a later timer, of which a queue
-// may have millions. Stats.Pending then omits those runs. Stats.Leased can omit a terminated run whose step has yet to return. Released
-// versions of otelmongostore call this function.
+// may have millions. Stats.Pending then omits those runs. Stats.Leased can omit a terminated run whose step has yet to return.
 func SkipSleepingRuns(ctx context.Context) context.Context {
 	return context.WithValue(ctx, skipSleepingKey{}, true)
 }

@@ -7,8 +7,6 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Released versions of otelmongostore call OldestFailure and read Failure.Since, so those must stay compatible.
-
 // Failure describes a pending entry or delivery that has had a failed, crashed or interrupted attempt. The entry still counts as failing
 // during a later attempt or a pause. Otherwise an alarm would clear each time that a retry begins.
 type Failure struct {

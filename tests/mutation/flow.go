@@ -148,7 +148,7 @@ var flowEdits = []Edit{
 		New: "if false && ",
 	},
 
-	// Each of these reverts the fix of a fault that an earlier release had.
+	// Each of these reverts the fix of a real fault.
 	{
 		Rule: "flow: Transaction does not check its run", File: "flow/transaction.go",
 		Old: "if err == nil && state.HasChanged {",

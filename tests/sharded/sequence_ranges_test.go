@@ -171,7 +171,7 @@ func seqRangeAfterRestore(t *testing.T, f *seqFixture) {
 		backup[key] = f.document(key[0], key[1])
 	}
 	f.commit(s, exe, seqChanges(1, 1))
-	raiseByAMillion := func() { // the step that release e20efd9 documents
+	raiseByAMillion := func() { // older databases may have counters that were raised by hand
 		_, err := f.db.Collection("counters").UpdateMany(t.Context(), bson.M{"n": bson.M{"$exists": true}}, bson.M{"$inc": bson.M{"n": 1_000_000}})
 		require.NoError(t, err)
 	}

@@ -174,7 +174,7 @@ var counterTests = tests{
 						require.NoError(t, b.store.AckSpawn(t.Context(), b.spawns(t, 0)...))
 					}
 					if c.older {
-						b.unset(t, "o-1", "seq_hi") // earlier releases did not write seq_hi
+						b.unset(t, "o-1", "seq_hi") // absent in older documents
 					}
 					lose(t, b)
 					store := b.store

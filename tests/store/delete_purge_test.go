@@ -120,12 +120,12 @@ var purgeTests = tests{
 	"DeletesTraceOnlyDocuments": func(t *testing.T, b *bundle) {
 		b.createFinished(t, "purged", mongostore.Changes{})
 		require.EqualValues(t, 1, b.purge(t, b.clock.Advance(time.Second), 0))
-		for _, id := range []string{"purged", "never made", "traced again", "committed", "committed by harel", "by an older version"} {
+		for _, id := range []string{"purged", "never made", "traced again", "committed", "committed by harel", "without finished_at"} {
 			b.appendTrace(t, id, d("n", 0))
 		}
 		b.create(t, "committed")
 		b.set(t, "committed by harel", d("version", 1, "data", `{"id":"committed by harel","status":"RUNNING","version":1}`))
-		b.unset(t, "by an older version", "finished_at")
+		b.unset(t, "without finished_at", "finished_at")
 		limit := b.clock.Advance(time.Second)
 		b.appendTrace(t, "traced again", d("n", 1))
 		require.EqualValues(t, 2, b.purge(t, limit, 0))

@@ -217,8 +217,8 @@ var stuckTests = tests{
 		require.Equal(t, 1, b.claimOnly(t).Attempt)
 	},
 
-	// A relay of an earlier release neither clears stuck_at on success nor sets it on failure.
-	"WorksAlongsideRelaysOfEarlierReleases": func(t *testing.T, b *bundle) {
+	// In an older document, stuck_at may remain after a success, or be absent after a failure.
+	"ToleratesAStaleOrAbsentStuckAt": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "sends many commands")
 		for _, id := range numberedIDs("o-", 150) {
 			b.create(t, id, emit("x"))

@@ -242,7 +242,7 @@ var listTests = tests{
 		require.Empty(t, page.Next)
 	},
 
-	"AcceptsACursorOfAnEarlierRelease": func(t *testing.T, b *bundle) {
+	"AcceptsASavedCursor": func(t *testing.T, b *bundle) {
 		for _, id := range numberedIDs("x-", 4) {
 			b.create(t, id)
 		}

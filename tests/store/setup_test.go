@@ -107,8 +107,7 @@ var setupTests = tests{
 		}
 	},
 
-	// Running processes of an earlier release may recreate the sparse indexes.
-	"ReplacesTheSparseIndexesOfEarlierReleases": func(t *testing.T, b *bundle) {
+	"ReplacesTheSparseIndexesOfAnOlderDatabase": func(t *testing.T, b *bundle) {
 		stable := options.Client().SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true))
 		stores := []*mongostore.Store{b.store, b.newStoreOn(t, b.server.Client(t, stable), func(*mongostore.Config) {})}
 		require.NoError(t, b.store.Setup(t.Context()))

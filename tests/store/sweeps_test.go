@@ -132,7 +132,7 @@ var sweepTests = tests{
 	"AcksMatchExecutionAndSequenceNumber": func(t *testing.T, b *bundle) {
 		b.create(t, "o-1", emit("a"))
 		b.create(t, "o-2", emit("b"))
-		b.set(t, "o-2", d("outbox.0.seq", 1)) // a duplicate, as an earlier release wrote after losing its counter
+		b.set(t, "o-2", d("outbox.0.seq", 1)) // a duplicate, as older data may have after the loss of a counter
 		require.Equal(t, []int64{1, 1}, outboxSeqs(b.outbox(t, 0)))
 		require.NoError(t, b.store.AckOutbox(t.Context(), mongostore.OutboxEntry{ExecutionID: "o-2", Seq: 1}))
 		require.Equal(t, "o-1", b.outbox(t, 0)[0].ExecutionID)

@@ -29,7 +29,7 @@ func (b *bundle) requireTraceTimes(t *testing.T, id string, want ...time.Time) {
 	require.Equal(t, want, b.inspect(t, id).TraceTimes)
 }
 
-// appendForeignStep appends a step as an earlier release or harel does, and keeps the last keep steps.
+// appendForeignStep appends a step without a time, as harel does, and keeps the last keep steps.
 func (b *bundle) appendForeignStep(t *testing.T, id string, index, keep int) {
 	t.Helper()
 	steps := d("$each", bson.A{d("by", "another writer", "index", index)}, "$slice", -keep)
@@ -185,7 +185,7 @@ var traceTimeTests = tests{
 		b.unset(t, "o-1", "trace_at")
 		b.padDocument(t, "o-1", 5)
 		_, err := store.Commit(t.Context(), o, withStep(1))
-		require.NoError(t, err, "an earlier release could commit this")
+		require.NoError(t, err, "the commit fits without trace_at")
 		b.requireTraceTimes(t, "o-1", unknownTime)
 	},
 }

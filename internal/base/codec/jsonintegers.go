@@ -11,8 +11,7 @@ import (
 // float64(1234567890123456768). A decoder that fills an interface cannot tell which of the two values was stored.
 //
 // MarkIntegers therefore records the original type in whitespace before the JSON text, which other decoders ignore. It writes one of these
-// characters, a mark, for each distinct ambiguous literal, in order. A literal without a mark is decoded as a float64, because earlier
-// releases write no marks and decode it that way.
+// characters, a mark, for each distinct ambiguous literal, in order. A literal without a mark, as in older data, is decoded as a float64.
 const (
 	integerMark = ' '
 	floatMark   = '\t'

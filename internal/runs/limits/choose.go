@@ -36,9 +36,8 @@ type ticketChooser struct {
 
 	newHolders []holder
 	queuesRead []*keyQueue
-	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. A
-	// finished run still has an entry if it was finished by an earlier release of this library, which had no limits and so did not remove
-	// the entry.
+	// These are the IDs of runs with a bad index entry. The chooser stops when it finds one, and the pass then rewrites the entry. An older
+	// run may still have an entry although it has finished.
 	finishedRunsInIndex, runsWithMalformedEntry []string
 }
 

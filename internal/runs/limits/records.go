@@ -157,8 +157,8 @@ func (rs recordStore) list(ctx context.Context, filter bson.D, skip, n int) (rec
 
 // updateSplit sets limit.IsSplit to whether the limit has any record.
 //
-// A new or rebuilt document may already have records, for example after an operator has downgraded to release 4 and rebuilt the limit.
-// Without this check, passes would not count those records, and could exceed the quotas.
+// A new or rebuilt document may already have records, for example after an operator has deleted the document. Without this check, passes
+// would not count those records, and could exceed the quotas.
 func (rs recordStore) updateSplit(ctx context.Context) error {
 	ranges := bson.A{holderRecords.from(rs.limit.ID), startsRecords.from(rs.limit.ID), recheckRecords.from(rs.limit.ID)}
 	rs.limit.IsSplit = true

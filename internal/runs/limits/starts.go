@@ -44,8 +44,8 @@ func (s startCountsByTime) appendOrMerge(entry [2]int64, per time.Duration) star
 // for q are merged into the larger buckets of longest.
 //
 // A start that is dated far in the future is moved back to the current bucket, or it would use up the rate for too long. A process with a
-// wrong clock can store such a start. So can release 4, which dates a start at the end of its bucket: if Per is then shortened, that time
-// may be many of the new buckets ahead.
+// wrong clock can store such a start. An older start may also be dated at the end of its bucket. If Per is then shortened, that time may be
+// many of the new buckets ahead.
 func (s startCountsByTime) compacted(now time.Time, q Quota, longest time.Duration) (kept startCountsByTime) {
 	per := cmp.Or(q.Per, longest)
 	latest := endOfBucket(roundUpToMillis(now), per)

@@ -99,7 +99,7 @@ func (p *admissionPass) sweep(ctx context.Context) ([]holder, error) {
 		return nil, err
 	}
 	if len(holders) == 0 && len(p.limit.Holders) <= p.limits.thresholds.holders && len(p.limit.KeyStarts) <= p.limits.thresholds.keys {
-		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records, and release 4 can read it
+		return nil, p.records.updateSplit(ctx) // a limit that is small again costs less without records
 	}
 	// Sweeping all records of a large limit takes hours. So also check the holders of keys without a free slot, because tickets are waiting
 	// for those slots. If there are too many such keys, Go's random order of map iteration selects different ones each time.

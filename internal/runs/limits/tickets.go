@@ -30,8 +30,8 @@ func NewTicketID(now time.Time) string {
 
 const costSeparator = "x"
 
-// WithCost returns the ticket ID with the cost appended, or unchanged if the cost is at most 1. A separate field for the cost could be
-// lost, because an earlier release drops unknown fields when it rewrites an index entry or a holder.
+// WithCost returns the ticket ID with the cost appended, or unchanged if the cost is at most 1. Index entries and holders have the ID, so
+// they need no field for the cost.
 func WithCost(id string, cost int) string {
 	if cost <= 1 {
 		return id

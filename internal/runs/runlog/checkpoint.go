@@ -21,10 +21,8 @@ const (
 	KindSignal    = "signal"
 	KindTimeout   = "timeout"
 	KindCancelled = "cancelled"
-	// Actions have their own kinds, so that a release without support for actions rejects the run as damaged. Otherwise that release could
-	// end a failed run without undoing its actions.
-	KindAction = "action"
-	KindKeep   = "keep"
+	KindAction    = "action"
+	KindKeep      = "keep"
 )
 
 // GenerationID identifies a generation of a run, and so a set of checkpoints. A run begins a new generation when it starts, and with each
@@ -72,7 +70,7 @@ type Checkpoint struct {
 	StreamAttempt       int64             // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
 	At                  time.Time
-	SentAt              time.Time // when Signal was sent; zero if an earlier release sent or consumed it
+	SentAt              time.Time // when Signal was sent; zero in older checkpoints
 	Duration            time.Duration
 	Role                runformat.StepRole // empty unless the call is a step
 	Action              string             // for KindAction, the registered name

@@ -14,12 +14,9 @@ import (
 )
 
 // periodInputField holds the input of an ended period that the run keeps; see flow.Options.KeepPeriods. The field is added to one of the
-// period's checkpoints, so that release 6 of this library ignores it, and keeps or deletes it together with the period. A separate document
-// would not work as well. If it were named like a checkpoint, release 6 would read it as one. If it were named like a chunk, the orphan
-// scan of release 6 would delete it, unless the generation had created the run's log.
+// period's checkpoints, so it is kept or deleted together with the period.
 //
-// If the period has no checkpoint, or the first one is too large, the field goes into a separate document whose name is MaxKey. Release 6
-// neither reads nor deletes that document.
+// If the period has no checkpoint, or the first one is too large, the field goes into a separate document whose name is MaxKey.
 const periodInputField = "period_input"
 
 // filterAll selects the generation's checkpoints, and the separate document for its input if there is one; see periodInputField.

@@ -109,9 +109,9 @@ func (q *Queue) AllRetrying(ctx context.Context) iter.Seq2[Row, error] {
 }
 
 // scanRetryingRuns calls visit for each run that has a Failure, until visit returns false. It makes two searches. The first reads the index
-// of failing runs. Earlier releases do not add runs to that index, so the second search reads the RETRYING runs and visits those that the
-// index lacks. If the index does not exist, the searches read the RETRYING runs and then the RUNNING runs instead. If maxRuns is positive,
-// each search reads at most that many runs.
+// of failing runs. Older runs may be missing from that index, so the second search reads the RETRYING runs and visits those that the index
+// lacks. If the index does not exist, the searches read the RETRYING runs and then the RUNNING runs instead. If maxRuns is positive, each
+// search reads at most that many runs.
 func (q *Queue) scanRetryingRuns(
 	ctx context.Context, at listPosition, maxRuns int, visit func(Row, listPosition) bool,
 ) (isPartial bool, _ error) {
@@ -160,7 +160,7 @@ func retryingRunsQuery(after listPosition, limit int) document.Query {
 		}
 		return document.Query{Filter: filter, Fields: rowProjection, Sort: document.OnlyID, Limit: limit}
 	}
-	// Exclude finished runs. Earlier releases leave run.failing set when they finish a run, so such runs could otherwise fill the batch.
+	// Exclude finished runs. Older ones may still have run.failing, and could otherwise fill the batch.
 	unfinished := bson.E{Key: "finished_at", Value: rawbson.Op("$exists", false)}
 	filter := bson.D{{Key: stuckAtPath, Value: rawbson.Op("$gte", math.Inf(-1))}, unfinished}
 	if after.runID != "" {

@@ -204,8 +204,7 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 // FilterByUnreachedPayments keeps only the runs that have an unreached payment. That is a step with its own IgnoreCancel that had begun,
 // but that the workflow function no longer reaches after a deploy.
 //
-// The server searches the text of the snapshots for State.UnreachedPayments. A copy of that list in the indexed field "run" would be
-// unreliable, because a commit by an earlier release keeps the list in the snapshot but would erase the copy.
+// The server searches the text of the snapshots for State.UnreachedPayments. The indexed field "run" has no copy of that list.
 func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
 	ids := make([]string, len(runs))
 	isMatch := map[string]bool{}

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// randomRuns has more workflows than one query can merge, many runs that started at the same time, and some of earlier releases.
+// randomRuns has more workflows than one query can merge, many runs that started at the same time, and some without the field "run".
 func randomRuns(random *rand.Rand, now time.Time) (runs []storedRun) {
 	for i := range 1500 {
 		r := storedRun{

@@ -57,7 +57,7 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// storedRun describes a document. Without a Kind, it is one of an earlier release.
+// storedRun describes a document. Without a Kind, it lacks the field "run", as older runs do.
 type storedRun struct {
 	runquery.Field
 	id, workflow, status, parent string

@@ -17,8 +17,8 @@ type listPosition struct {
 	runID    string  // empty if no run of this phase has been examined yet
 }
 
-// listPhase says which query a listing has reached. A listing needs several queries in turn, because a run that only earlier releases have
-// committed lacks the indexed time by which the first query sorts.
+// listPhase says which query a listing has reached. A listing needs several queries in turn, because an older run lacks the indexed time by
+// which the first query sorts.
 type listPhase int
 
 const (

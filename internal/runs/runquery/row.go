@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
-// These are the values of the stored field run.kind. The field is missing if only earlier releases have committed the run.
+// These are the values of the stored field run.kind. The field is absent in older runs.
 const (
 	KindTop      = "top"   // the run has no parent, or its parent is in another queue
 	KindChild    = "child" // the run's parent is in the same queue
@@ -34,7 +34,7 @@ type Field struct {
 // one that has been failing longest.
 type Failure struct {
 	runformat.Failing
-	Attempts int // the number of failed attempts, or 0 if an earlier release made them and the number is unknown
+	Attempts int // the number of failed attempts, or 0 if an older run lacks that number
 	Error    string
 	RetryAt  time.Time // when the backoff ends; it may be in the past, and is zero if no time is stored
 }
@@ -74,7 +74,7 @@ func (f Field) Encode() document.RunField {
 type Row struct {
 	mongostore.Summary
 	Kind           string
-	StartedAt      time.Time // zero if only earlier releases have committed the run
+	StartedAt      time.Time // zero in older runs
 	Failure        *Failure  // nil unless the run is retrying
 	IsDeadLettered bool
 
@@ -125,8 +125,8 @@ func decodeStrings(v bson.RawValue) (texts []string) {
 	return texts
 }
 
-// decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. Earlier releases commit without updating the
-// field, so it may name a step that has since succeeded.
+// decodeFailure decodes the field run.failing, and returns nil if the run is not retrying. In an older run, the field may be outdated and
+// name a step that has since succeeded.
 //
 // decodeFailure therefore trusts the field only if it has the run's current version, or if the run is RUNNING. In all other cases, only a
 // RETRYING run has a failure. If such a run lacks the field, decodeFailure assumes that the failure began at the run's last commit. It

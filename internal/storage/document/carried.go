@@ -11,11 +11,11 @@ import (
 // their "carried" field. A timer's metadata is in the separate field timers_carried, because the Python library harel requires the
 // timer's own value to be a number.
 //
-// When harel or an earlier release reschedules a timer, it leaves the old metadata in place. The handler would then get the trace
-// context of the previous timer. So the metadata includes the timer's fire time, and is ignored if that time does not match.
+// When harel reschedules a timer, it leaves the old metadata in place. The handler would then get the trace context of the previous timer.
+// So the metadata includes the timer's fire time, and is ignored if that time does not match.
 //
-// Those writers also leave metadata behind when they delete a timer. AckAll removes such metadata when it finishes the delivery of
-// an event and no timer is set.
+// harel also leaves metadata behind when it deletes a timer. AckAll removes such metadata when it finishes the delivery of an event and no
+// timer is set.
 
 func (c *Commit) appendPropagatedMetadata(dst []byte) []byte {
 	if c.Carried == "" {

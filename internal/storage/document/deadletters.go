@@ -188,8 +188,8 @@ func (r *Rules) fieldsToRequeueDeadLetter(k Key, letters bson.D) bson.D {
 }
 
 // markBuriedExpr returns an expression for an event or spawn with the field "buried" set to true, which WasBuried reads. Without
-// CountsEveryAttempt, the entry is unchanged. Both Bury and Requeue set the field, so that the entry has it even if an earlier release,
-// which sets no such field, performs one of the two.
+// CountsEveryAttempt, the entry is unchanged. Both Bury and Requeue set the field, so that the entry has it even if a store without
+// CountsEveryAttempt performs one of the two, or an older dead letter lacks it.
 func (r *Rules) markBuriedExpr(entry string) any {
 	if !r.CountsEveryAttempt {
 		return entry

@@ -64,9 +64,8 @@ func (r *Rules) Pause(now float64) (conditions bson.D, update bson.A) {
 	return conditions, r.pauseStages(now, removeField)
 }
 
-// PauseAfterRestore is like Pause, but also sets restored_at, by which ResumeAfterRestore recognizes the pause. That field is a
-// copy of paused_at instead of a flag, because the Resume of an earlier release does not remove it. A leftover flag would make
-// ResumeAfterRestore end a later, ordinary pause.
+// PauseAfterRestore is like Pause, but also sets restored_at, by which ResumeAfterRestore recognizes the pause. That field is a copy of
+// paused_at, and counts only while the two are equal. An older document may have a restored_at from a pause that has ended.
 func (r *Rules) PauseAfterRestore(now float64) (conditions bson.D, update bson.A) {
 	return bson.D{notPausedFilter}, r.pauseStages(now, now)
 }

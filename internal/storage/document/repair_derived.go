@@ -83,8 +83,8 @@ func (r *Rules) headerFix(doc bson.Raw, now float64) (fix Fix) {
 		row, _ = RowOf([]byte(text))
 		row.DefinitionID = cmp.Or(row.DefinitionID, definition)
 	}
-	// If status is missing and the snapshot is unreadable, the fix stores an empty status, and must then also remove finished_at. The
-	// Purge of an earlier release checks only that a status exists, so it would delete an execution that may still be running.
+	// If status is missing and the snapshot is unreadable, the fix stores an empty status, and must then also remove finished_at. Otherwise
+	// an execution that may still be running would count as finished.
 	mayBeStale := !isOwnCommit && (hasRow || rawbson.IsMissing(doc.Lookup("status")))
 	set := bson.D{}
 	lostText := false

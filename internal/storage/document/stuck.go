@@ -15,8 +15,8 @@ import (
 // time at which the execution became stuck. Indexing a lease field would slow down every claim, so the time
 // is copied to the indexed field stuck_at.
 //
-// Commits, acks without a lease, and relays of earlier releases do not update stuck_at. The field can
-// therefore be stale until a relay or Adopt recomputes it.
+// Commits and acks without a lease do not update stuck_at, and older documents may lack it. The field can therefore be stale until a relay
+// or Adopt recomputes it.
 
 // stuckSinceExpr returns an expression for when a previously attempted entry became stuck: the time of its first handler error, or
 // of its first expired lease.
@@ -75,7 +75,7 @@ func (l Lease) attemptsBelongToEntry(k Key) bool {
 	if k.Kind != Timers {
 		return kind == k.Kind.Name() && name == strconv.FormatInt(k.Seq, 10)
 	}
-	at, key, keyed := strings.Cut(name, ":") // earlier releases omit the timer's name
+	at, key, keyed := strings.Cut(name, ":") // older leases lack the timer's name
 	headAt, err := strconv.ParseFloat(at, 64)
 	const relativeError = 1e-5 // $toString keeps six significant digits
 	return err == nil && kind == k.Kind.Name() && math.Abs(headAt-k.At) <= relativeError*math.Abs(k.At) && (!keyed || slices.Contains(k.Names, key))

@@ -16,8 +16,8 @@ import (
 // bounded.
 //
 // A slot is an int64: 42 bits of Unix milliseconds, then a 22-bit tag made of the step's index and a checksum of its other fields.
-// A step gets a slot's time only if the tag matches. Earlier releases and the Python library harel add steps without writing a
-// slot, and harel may repeat an index. Without the tag, such a step would be shown with the time of an older step.
+// A step gets a slot's time only if the tag matches. Older steps have no slot. The Python library harel writes none either, and may repeat
+// an index. Without the tag, such a step would be shown with the time of an older step.
 //
 // A commit outside a transaction drops trace_at if the field is damaged or the document is at the 16 MiB limit.
 

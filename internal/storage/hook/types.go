@@ -33,7 +33,7 @@ type Leased[Summary, Entry any] struct {
 	Summary Summary
 	Entry   Entry // the first pending entry; nil if the handler has acked the last one
 	Attempt int
-	Since   time.Time // when the lease or its long-running handler call began; zero if an earlier release did not record it
+	Since   time.Time // when the lease or its long-running handler call began; zero for an older lease without that time
 	Until   time.Time // when the lease ends unless it is renewed
 }
 

@@ -30,7 +30,7 @@ type Spec struct {
 	PartialField string
 	// OnlyStrings restricts the index further, to documents in which PartialField is a string.
 	OnlyStrings bool
-	// Replaces optionally names the sparse index that earlier releases used instead. Create drops it.
+	// Replaces optionally names the sparse index that older databases have instead. Create drops it.
 	Replaces string
 }
 
@@ -142,8 +142,8 @@ func dropIndexes(ctx context.Context, withTimeout func(context.Context) (context
 	return nil
 }
 
-// MissingNames returns the names of the required indexes that coll lacks. A sparse index that an earlier release created in place
-// of a required index counts as present.
+// MissingNames returns the names of the required indexes that coll lacks. A sparse index that an older database has in place of a required
+// index counts as present.
 //
 // A nil result means that the check failed and can be retried. The result is empty but not nil if no index is missing, if the user
 // may not list indexes, or if an existing index conflicts with a spec.
@@ -162,7 +162,7 @@ func MissingNames(ctx context.Context, coll *mongo.Collection, specs []Spec) []s
 type State struct {
 	// Exists is true if the collection exists.
 	Exists bool
-	// Missing names the required indexes that do not exist, not even in the sparse form of earlier releases.
+	// Missing names the required indexes that do not exist, not even in the sparse form of older databases.
 	Missing []string
 	// Mismatches lists the existing indexes that prevent a required index from being created.
 	Mismatches []*MismatchError
@@ -231,8 +231,8 @@ func (want Spec) findEquivalentIndex(coll string, have []bson.Raw) (string, erro
 	return "", problem
 }
 
-// isLegacySparseIndex reports whether index is the sparse index that earlier releases created in place of
-// this spec. The index's name does not matter.
+// isLegacySparseIndex reports whether index is the sparse index that older databases have in place of this spec. The index's name does not
+// matter.
 func (want Spec) isLegacySparseIndex(index bson.Raw) bool {
 	if want.Replaces == "" {
 		return false

@@ -9,9 +9,8 @@ import (
 // Executions lists the indexes of the executions collection. Several are partial, so that they omit the
 // executions that lack the indexed field.
 //
-// Earlier releases used sparse indexes instead, which the query planner ignores for strict Stable API
-// clients. The partial indexes have new names, because Setup in those releases fails if an old name has a
-// different definition.
+// Older databases have sparse indexes instead, which the query planner ignores for strict Stable API clients. The partial indexes have
+// other names, so that they can be built before the sparse ones are dropped.
 var Executions = []Spec{
 	// For List, by status, definition, parent or labels.
 	{Name: "status_id", Keys: Ascending("status", "_id")},
@@ -85,6 +84,6 @@ var RequiredDeliveries = []Spec{
 }
 
 // Deliveries is RequiredDeliveries plus an index for the scheduled purge. That index is optional, so that the
-// monitor still runs on databases that earlier releases set up without it.
+// monitor still runs on older databases, which lack it.
 var Deliveries = append(slices.Clip(RequiredDeliveries),
 	Spec{Name: "retention", Keys: Ascending("handler", "status", "finished_at", "_id"), PartialField: "finished_at"})

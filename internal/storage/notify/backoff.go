@@ -13,8 +13,7 @@ import (
 
 // In a sharded cluster, the notification collection is on one shard, so all notifications load that shard. A busy sender therefore
 // announces a quiet period, in which it sends nothing. During that period, listeners wake their subscribers by a timer instead of
-// reading the collection. Listeners of earlier releases ignore the announcement, and get the next notification at most
-// maxQuietPeriod late.
+// reading the collection.
 
 const (
 	quietWakeInterval = 50 * time.Millisecond // how often a listener wakes its subscribers in a quiet period

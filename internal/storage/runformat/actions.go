@@ -2,7 +2,7 @@ package runformat
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
-// StepRole says whether and by whom a step is undone. It is empty if an earlier release stored the step.
+// StepRole says whether and by whom a step is undone. It is empty in older steps.
 type StepRole string
 
 // The roles of steps.
@@ -33,7 +33,7 @@ type Undoing struct {
 }
 
 // IsUndoing reports whether the run has decided to undo actions. Its workflow function is then never called again. Callers must
-// also check that the run is unfinished, because Terminate in an earlier release finishes the run but leaves Undoing set.
+// also check that the run is unfinished, because an older run that was terminated may still have Undoing.
 func (s *GenerationState) IsUndoing() bool {
 	return len(s.Undoing.Steps) > 0 && s.Undoing.ValidIn == s.Generation
 }

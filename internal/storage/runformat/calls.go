@@ -74,7 +74,7 @@ type Call struct {
 
 var resumedKinds = map[string]CallKind{"retry": StepKind, "retry-child": ChildKind}
 
-// ParseCall splits the name of a call. It accepts unknown kinds, which a later release may have stored.
+// ParseCall splits the name of a call. It accepts unknown kinds, which newer engines may store during a rolling deploy.
 func ParseCall(name string) Call {
 	if id, ok := strings.CutPrefix(name, PreviousRunKind.Call("")); ok {
 		return Call{Kind: PreviousRunKind, Name: id}

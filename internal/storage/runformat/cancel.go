@@ -12,12 +12,12 @@ type Cancellation struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	At      time.Time     `json:"at"`
 	Reason  string        `json:"reason,omitempty"`
-	// FirstLaterSignal is the number of the first signal that follows the cancellation. It is 0 if an earlier release cancelled the run.
+	// FirstLaterSignal is the number of the first signal that follows the cancellation. It is 0 in older runs.
 	FirstLaterSignal int64 `json:"first_later_signal,omitempty"`
 }
 
 // CurrentCancellation returns the time and reason of the run's cancellation. It returns the zero value if the run is not cancelled.
-// The result is also zero if an earlier release cancelled or continued the run, because such a release records no time or reason.
+// The result is also zero for an older run that has no time or reason for its current generation.
 func (s *State) CurrentCancellation() Cancellation {
 	if !s.Cancel || s.Cancelled.ValidIn != s.Generation {
 		return Cancellation{}

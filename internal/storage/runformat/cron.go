@@ -53,8 +53,7 @@ type CronState struct {
 	LastRun time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
 
 	// AfterLocal is the local wall-clock time up to which the scheduled times are handled, stored as if it were UTC. It is zero if the
-	// cron expression matches every hour. An earlier release cannot leave a stale value, because it omits the field from the next
-	// generation.
+	// cron expression matches every hour, and in older states.
 	AfterLocal time.Time `json:"after_local,omitzero"`
 }
 

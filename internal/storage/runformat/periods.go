@@ -17,7 +17,7 @@ type EndedPeriod struct {
 	EndedAt     time.Time     `json:"ended_at"`
 	EndedBy     string        `json:"ended_by"`
 	Status      string        `json:"status,omitempty"`     // empty unless the run had finished
-	Checkpoints int           `json:"checkpoints"`          // the number of checkpoints, to detect that an earlier release deleted some
+	Checkpoints int           `json:"checkpoints"`          // the number of checkpoints, to detect that some are missing
 	LacksKeys   bool          `json:"lacks_keys,omitempty"` // see State.LacksKeys
 }
 
@@ -34,8 +34,8 @@ const (
 	EndedByRewind   = "Rewind"
 )
 
-// PeriodNumber returns the number of the run's current period (generation), counted from 1. An earlier release ends a period
-// without adding it to EndedPeriods. The result then skips a number, so that operators can see that a period is missing.
+// PeriodNumber returns the number of the run's current period (generation), counted from 1. In an older run, an ended period may be missing
+// from EndedPeriods. The result then skips a number, so that operators can see that a period is missing.
 func (s *State) PeriodNumber() int {
 	number := int(s.Restarts) + 1
 	if len(s.EndedPeriods) == 0 {

@@ -12,8 +12,8 @@ func IsFinished(status string) bool { return slices.Contains(FinishedStatuses, s
 // IsSuspended reports whether a run with this status waits for a timer, a signal, a child or a slot.
 func IsSuspended(status string) bool { return status == Waiting || status == Retrying }
 
-// IsDelayed reports whether a run is still waiting for its StartAt. It checks the status and the active path instead of StartAt,
-// because an earlier release may have woken the run before that time.
+// IsDelayed reports whether a run is still waiting for its StartAt. It checks the status and the active path instead of StartAt, because an
+// older run may have begun before that time.
 func IsDelayed(status, activePath string) bool { return status == Waiting && activePath == StartCall }
 
 // OwnTicket returns the ticket of the run itself, as opposed to those of its steps. ok is false if there is none.
@@ -25,7 +25,7 @@ func (s *State) OwnTicket() (_ IssuedTicket, ok bool) {
 }
 
 // IsQueued reports whether the run itself, and not just one of its steps, is waiting for a slot. A waiting ticket is not enough to show
-// that, because an earlier release ignores tickets and may have executed the run meanwhile.
+// that, because an older run may have begun without its slot.
 func (s *State) IsQueued(status, activePath string) bool {
 	own, ok := s.OwnTicket()
 	return ok && own.IsWaiting() && status == Waiting && activePath == own.CallName()
@@ -46,8 +46,8 @@ func (s *State) WasNeverAdmitted(status, activePath string) bool {
 // WasResumed reports whether Resume has reopened the run in this generation.
 func (s *GenerationState) WasResumed() bool { return len(s.Resumes) > 0 || len(s.ResumedChildren) > 0 }
 
-// CurrentChildWaits returns the count in ChildWaits. It returns 0 if the count belongs to a former generation, as it does after an
-// earlier release has continued or rewound the run.
+// CurrentChildWaits returns the count in ChildWaits. It returns 0 if the count belongs to a former generation, as it may in an older run
+// that was continued or rewound.
 func (s *GenerationState) CurrentChildWaits() int {
 	if s.ChildWaits.ValidIn != s.Generation {
 		return 0

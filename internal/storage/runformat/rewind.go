@@ -16,12 +16,12 @@ type Rewind struct {
 	// in its ParentLink.
 	Earlier []bson.ObjectID `json:"earlier"`
 	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
-	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind. An earlier release omits it.
+	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind. It is absent in older runs.
 	NextSeq int `json:"next_seq,omitempty"`
 }
 
-// LacksKeys reports whether the run's generation began with a rewind by an earlier release. Such a release copies checkpoints
-// without their idempotency keys. A key that is computed from the current generation would then not be the key that the step used.
+// LacksKeys reports whether the run's generation began with an older rewind, whose copied checkpoints lack their idempotency keys. A key
+// that is computed from the current generation would then not be the key that the step used.
 func (s *State) LacksKeys() bool {
 	rewind := s.CurrentRewind()
 	return rewind.KeysIn != rewind.ValidIn
@@ -43,7 +43,7 @@ type Exceptions struct {
 	Unreached []string      `json:"unreached,omitempty"` // the calls in All that no replay has reached since the latest rewind
 }
 
-// CurrentExceptions returns the exceptions of the run's generation. An earlier release records only those of its latest rewind.
+// CurrentExceptions returns the exceptions of the run's generation. An older run has only those of its latest rewind.
 func (s *State) CurrentExceptions() Exceptions {
 	if s.Exceptions.ValidIn == s.Generation {
 		return s.Exceptions

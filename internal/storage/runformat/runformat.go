@@ -8,7 +8,7 @@
 //   - A call is a step, a sleep or another wait of the workflow function. A checkpoint stores the outcome of one call.
 //   - An activation is one execution of the workflow function by an engine, until the run is suspended or finished.
 //   - A generation is a part of a run's life with its own checkpoints. A start, Rerun, Rewind or ContinueAsNew begins a new one.
-//   - An earlier release is an older version of this library that works on the same runs, as during an upgrade.
+//   - An older run was stored before a field or a rule existed. It may lack the field, or have an outdated value in it.
 package runformat
 
 import (
@@ -55,7 +55,7 @@ func QueuePrefix(queue string) string {
 // is clean while CleanVersion equals its version. A suspended run that is not blocked is normally clean too; see isClean.
 type State struct {
 	GenerationState
-	StartedAt      time.Time         `json:"started_at,omitzero"` // zero if an earlier release started the run
+	StartedAt      time.Time         `json:"started_at,omitzero"` // zero in older runs
 	Result         Payload           `json:"result,omitzero"`
 	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first
 	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest ones; see dropSignal
@@ -105,8 +105,8 @@ type State struct {
 
 // FirstOptions holds the original values of the StartOptions that can change during a run.
 type FirstOptions struct {
-	// ValidIn is the generation in which this value applies. An earlier release that continues or replaces the run begins a new
-	// generation, but leaves this value unchanged. Without ValidIn, the outdated value would be applied to the new generation.
+	// ValidIn is the generation in which this value applies. An older run that was continued or replaced may still have the value of a former
+	// generation.
 	ValidIn bson.ObjectID     `json:"valid_in"`
 	Labels  map[string]string `json:"labels,omitempty"`
 	Timeout time.Duration     `json:"timeout,omitempty"`
@@ -151,8 +151,8 @@ type ChildWaits struct {
 	Count   int           `json:"count"`
 }
 
-// Failing names the call that has been failing longest. Earlier releases do not update it, so it can name a call that has since
-// succeeded. It applies only if GenerationState.RetriedCall finds a failed attempt of that call.
+// Failing names the call that has been failing longest. In an older run, it can name a call that has since succeeded. It applies only if
+// GenerationState.RetriedCall finds a failed attempt of that call.
 type Failing struct {
 	Call    string    `json:"call"`
 	Since   time.Time `json:"since"`
@@ -207,7 +207,7 @@ type CallState struct {
 
 // Origin says where the workflow function has made a call.
 type Origin struct {
-	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch; earlier releases omit it
+	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch; absent in older runs
 	MapName    string `json:"map,omitempty"`    // the name of the innermost Map around the call, or empty
 	BegunItems int    `json:"begun,omitempty"`  // how many items of that Map had begun
 }
@@ -250,12 +250,11 @@ type Signal struct {
 	Number  int64     `json:"number"`
 	Name    string    `json:"name"`
 	Payload Payload   `json:"payload"`
-	At      time.Time `json:"at,omitzero"`      // when it was sent; zero if an earlier release sent it
+	At      time.Time `json:"at,omitzero"`      // when it was sent; zero in older runs
 	Error   string    `json:"error,omitempty"`  // why a wait could not decode it
 	Starts  bool      `json:"starts,omitempty"` // SignalWithStart sent it, so the run must not finish without reading it
-	// AfterCancel means that the signal arrived when the run was already cancelled, so Starts still applies. Cancel clears Starts in
-	// older signals, but the Cancel of an earlier release does not. Without this field, such an older signal would restart a cancelled
-	// run.
+	// AfterCancel means that the signal arrived when the run was already cancelled, so Starts still applies. Cancel clears Starts in the
+	// signals before it, but in an older run they may still have it. Without this field, such a signal would restart a cancelled run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
 	// Superseded means that the run has read a later signal with this name, so GuardSignals does not hold up a wait because of this
 	// unread one. The checkpoint of the later signal shows the same, but ContinueAsNew drops that checkpoint.
@@ -271,11 +270,10 @@ type FailedCall struct {
 }
 
 // Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. Such a run leaves FailedSteps
-// empty. Otherwise the Resume of an earlier release, which reads only FailedSteps, would reopen the run without its parent or
-// children.
+// empty.
 type Failure struct {
 	Calls []FailedCall `json:"calls"`
-	// Outcome is the run's error. If the run's outcome differs, an earlier release has changed it, and Calls is outdated.
+	// Outcome is the run's error. If the run's outcome differs, as it may in an older run, Calls is outdated.
 	Outcome string `json:"outcome"`
 }
 

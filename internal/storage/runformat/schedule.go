@@ -10,9 +10,9 @@ import (
 const SchedulePrefix = "schedule "
 
 // PlanZone is the time zone in which a fixed schedule has computed its next time. It applies only while Last and Next are the
-// schedule's last and next time, because an earlier release changes those times and leaves this value unchanged. A ValidIn field, as in
-// FirstOptions, would not detect that, because the times can change within one generation. The offsets are the zone's at Last and Next,
-// in seconds east of UTC.
+// schedule's last and next time, because in an older run those times may have changed without this value. A ValidIn field, as in
+// FirstOptions, would not detect that, because the times can change within one generation. The offsets are the zone's at Last and Next, in
+// seconds east of UTC.
 type PlanZone struct {
 	Name       string    `json:"name"`
 	Last       time.Time `json:"last"`
