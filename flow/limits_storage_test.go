@@ -351,6 +351,7 @@ func TestLimitThatWasDeletedIsDeclaredAgain(t *testing.T) {
 }
 
 func TestLimitPassesAFinishedRunThatIsStoredWithAWaitingTicket(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))

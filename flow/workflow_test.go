@@ -330,6 +330,7 @@ func TestRerunReplacesARunThatANewPrimaryDoesNotShowAsFinishedYet(t *testing.T) 
 }
 
 func TestCancelledRunThatIsStoredAsDueBeforeItsStartTimeEnds(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(flow.Options{})
