@@ -50,7 +50,7 @@ func TestNamesFollowSemanticConventions(t *testing.T) {
 	spans := f.spansNamed("process outbox")
 	require.Len(t, spans, 3)
 	common := []string{
-		"messaging.system", "mongostore", "messaging.operation.name", "process", "messaging.destination.name", "outbox", "shop", "north",
+		"messaging.system.name", "mongostore", "messaging.operation.name", "process", "messaging.destination.name", "outbox", "shop", "north",
 	}
 	failed := append(common[:len(common):len(common)], "error.type", "*mongostore.ValidationError")
 	require.Equal(t, trace.SpanKindConsumer, spans[0].SpanKind)

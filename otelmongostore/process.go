@@ -12,15 +12,15 @@ import (
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/propagation"
-	semconv "go.opentelemetry.io/otel/semconv/v1.41.0"
-	"go.opentelemetry.io/otel/semconv/v1.41.0/messagingconv"
+	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
+	"go.opentelemetry.io/otel/semconv/v1.45.0/messagingconv"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/texts"
 )
 
-// These are the values of the attributes messaging.system and messaging.operation.name.
+// These are the values of the attributes messaging.system.name and messaging.operation.name.
 const (
 	messagingSystem    = "mongostore"
 	messagingOperation = "process"
@@ -103,7 +103,7 @@ func (p *handlerCallRecorder) startSpan(ctx context.Context, call handlerCallInf
 		trace.WithSpanKind(trace.SpanKindConsumer),
 		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
-			semconv.MessagingSystemKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
+			semconv.MessagingSystemNameKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
 			semconv.MessagingMessageID(texts.Truncate(call.messageID)), attribute.Int("messaging.mongostore.attempt", call.attempt),
 		),
 	}

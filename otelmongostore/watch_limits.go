@@ -60,7 +60,7 @@ func (t Telemetry) WatchLimits(engine *flow.Engine) (metric.Registration, error)
 		instruments[i] = gauge
 	}
 	common := t.withAttributes()
-	if queue := engine.Queue(); queue != "" { // adding the attribute for the default queue would break its existing time series
+	if queue := engine.Queue(); queue != "" {
 		common = t.withAttributes(attribute.String(queueKey, queue))
 	}
 	return watch(meter, instruments, engine.LimitStats, func(o metric.Observer, limits []flow.LimitStats, _ bool) {
