@@ -50,17 +50,13 @@ groups:
           summary: A handler has been failing for over an hour.
           runbook_url: https://github.com/execstore/mongostore/blob/main/docs/runbook.md#a-handler-fails
       # No process reports any store, or a store or limit that was reported within a day is missing. Silence it for a retired queue.
-      # A limit without a queue label matches any queue, because earlier releases omit that label.
       - alert: MongostoreGaugesMissing
         expr: |
           absent(mongostore_dead)
           or group by (job, mongostore_store, mongostore_flow_queue) (last_over_time(mongostore_dead[1d]))
             unless group by (job, mongostore_store, mongostore_flow_queue) (mongostore_dead)
-          or group by (job, mongostore_flow_limit)
-              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue=""}[1d]))
-            unless group by (job, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
           or group by (job, mongostore_flow_queue, mongostore_flow_limit)
-              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue!=""}[1d]))
+              (last_over_time(mongostore_flow_limit_oldest_wait_age_seconds[1d]))
             unless group by (job, mongostore_flow_queue, mongostore_flow_limit) (mongostore_flow_limit_oldest_wait_age_seconds)
         for: 3m
         labels:

@@ -40,8 +40,8 @@ tests:
       - {series: mongostore_dead, values: 0x30}
       - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="a", mongostore_flow_limit="m"}', values: 0+60x29 0}
       - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_queue="b", mongostore_flow_limit="m"}', values: 60x24 stale}
-      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="m"}', values: 0 stale} # before an upgrade
-      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="x"}', values: 0 stale}
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="m"}', values: 0 stale} # the default queue
+      - {series: 'mongostore_flow_limit_oldest_wait_age_seconds{mongostore_flow_limit="x"}', values: 0x30}
     alert_rule_test:
       - {alertname: MongostoreLimitWaitLong, eval_time: 15m}
       - alertname: MongostoreLimitWaitLong
@@ -59,7 +59,7 @@ tests:
             exp_annotations: &gaugesMissing
               summary: The gauges of a store or limit are missing, so its other alerts cannot fire.
               runbook_url: https://github.com/execstore/mongostore/blob/main/docs/runbook.md#gauges-are-missing
-          - exp_labels: {severity: critical, mongostore_flow_limit: x}
+          - exp_labels: {severity: critical, mongostore_flow_limit: m}
             exp_annotations: *gaugesMissing
 
   - name: short gaps neither raise nor reset an alert
