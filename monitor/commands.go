@@ -8,16 +8,29 @@ import (
 	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
-// The pages suggest mongostore commands for operators to copy. Each command has every flag that selects its store, even if the value is
-// empty. Otherwise a default or the operator's environment could point the command at another store that has the same IDs.
+// The pages suggest mongostore commands for operators to copy. Each command selects its store in full. Otherwise a default or the
+// operator's environment could point the command at another store that has the same IDs. A command that changes data rejects an empty flag,
+// so an empty prefix or queue name is selected by clearing its environment variable.
 
 // commandLine returns a command for the execution store or queue of m.
 func (m *monitor) commandLine(subcommand string, args ...string) string {
-	flags := storeFlags(m.executionStore, "prefix")
-	if origin, queue := m.executionStore.Origin(); origin != nil {
-		flags = storeFlags(admin.ForStore(origin), "prefix") + formatFlag("queue", queue)
+	store := m.executionStore
+	origin, queue := store.Origin()
+	if origin != nil {
+		store = admin.ForStore(origin)
 	}
-	words := []string{"mongostore " + subcommand + flags}
+	line := "mongostore " + subcommand + formatFlag("db", store.Database().Name())
+	if prefix := store.Prefix(); prefix != "" {
+		line += formatFlag("prefix", prefix)
+	} else {
+		line = "MONGOSTORE_PREFIX= " + line
+	}
+	if queue != "" {
+		line += formatFlag("queue", queue)
+	} else if origin != nil {
+		line = "MONGOSTORE_QUEUE= " + line + " -flow"
+	}
+	words := []string{line}
 	if slices.ContainsFunc(args, shellword.NeedsSeparator) {
 		words = append(words, "--")
 	}
@@ -35,11 +48,8 @@ func (m *monitor) suggestCommand(subcommand string, placeholders ...string) stri
 
 // suggestOutboxCommand is suggestCommand for the outbox.
 func (m *monitor) suggestOutboxCommand(subcommand string) string {
-	return "“mongostore " + subcommand + " -outbox" + storeFlags(m.outboxStore, "outbox-prefix") + "”"
-}
-
-func storeFlags(store admin.Queries, prefixFlag string) string {
-	return formatFlag("db", store.Database().Name()) + formatFlag(prefixFlag, store.Prefix())
+	flags := formatFlag("db", m.outboxStore.Database().Name()) + formatFlag("outbox-prefix", m.outboxStore.Prefix())
+	return "“mongostore " + subcommand + " -outbox" + flags + "”"
 }
 
 // formatFlag returns " -name=value". It joins the two with "=", because the value may itself look like a flag.

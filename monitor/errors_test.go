@@ -95,7 +95,9 @@ func TestPagesRequireSetup(t *testing.T) {
 	store, events := newStores(t, client, database)
 	pages := monitor.New(store, monitor.Options{Outbox: events})
 	for _, address := range allPageURLs {
-		requireErrorPage(t, monitortest.Get(t, pages, address), http.StatusServiceUnavailable, "Run “mongostore setup")
+		page := monitortest.Get(t, pages, address)
+		requireErrorPage(t, page, http.StatusServiceUnavailable, "mongostore setup")
+		require.Regexp(t, "Run “(MONGOSTORE_PREFIX= )?mongostore setup", page.Body)
 	}
 	require.NoError(t, store.Setup(t.Context()))
 	requireErrorPage(t, monitortest.Get(t, pages, "/"), http.StatusServiceUnavailable, "Store.Setup of package outbox")

@@ -117,7 +117,7 @@ func TestRunListSaysWhenItIsIncomplete(t *testing.T) {
 	require.Contains(t, visibleText(t, pages, addressOfLink(t, page, "Continue the search")), "No further run matches")
 
 	require.NoError(t, coll.Indexes().DropWithKey(t.Context(), indexes.RunsByStart.Keys))
-	require.Regexp(t, "order of their IDs.*mongostore setup -yes -db=.* -queue=.*r00048", visibleText(t, pages, runListURL))
+	require.Regexp(t, "order of their IDs.*mongostore setup -yes -db=.* -flow.*r00048", visibleText(t, pages, runListURL))
 }
 
 // valueAttributes must keep a name unchanged, or the form would submit another one.

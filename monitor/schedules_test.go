@@ -31,7 +31,7 @@ func TestSchedulesPage(t *testing.T) {
 	runs.FillSchedules(t)
 	readOnly := monitor.New(runs.Engine.Store(), monitor.Options{})
 	require.Regexp(t, "blocked Blocked.*no exchange rate.*held Held up.*until held@2026-03-12T10:00:00Z has finished.*"+
-		"stopped Stopped Next run none.*was cancelled 10 min ago.*RestartSchedule.*mongostore delete -db=.* -queue=.*"+
+		"stopped Stopped Next run none.*was cancelled 10 min ago.*RestartSchedule.*mongostore delete -db=.* -flow.*"+
 		`active Active Next run in 49 min 58 s 2026-03-12 17:00:00 UTC Last run 10 min 2 s ago .*`+
 		`Duration( \S+ 1[2-6]:00:00 UTC DONE 2 s){5} All runs.*`+
 		"paused Paused Next run none", visibleText(t, readOnly, schedulesURL))

@@ -85,11 +85,12 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 		return a.printVersion()
 	}
 	if err == nil {
-		err = cmp.Or(a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag(), a.checkEmptyFilters(), a.checkStoreSelection())
+		err = cmp.Or(a.line.rejectBlankFlags(), a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag())
 	}
 	if err != nil {
 		return a.printHelpOrWrapUsageError(err, cmd)
 	}
+	a.warnOfUnintendedStore()
 	args, err := a.argsWithStdinIDs(ctx)
 	if err != nil {
 		return err
@@ -149,23 +150,6 @@ func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) 
 		return &exitError{exitUsage, "too many arguments for " + cmd.name, cmd.extraArgsHint}
 	}
 	return nil
-}
-
-// checkEmptyFilters rejects a filter whose value is empty. Otherwise `discard -execution order-7 -cause "$CAUSE"` with an unset variable
-// would discard all dead letters of order-7. A subcommand with allowsEmptyFilters only warns, because scripts written for earlier releases
-// pass an empty value to omit a filter. That exception does not apply if -ids is set.
-func (a *app) checkEmptyFilters() (err error) {
-	rejects := !a.line.cmd.allowsEmptyFilters || a.line.isSet("ids")
-	a.line.flags.Visit(func(f *flag.Flag) {
-		switch value := a.line.given[f.Name]; {
-		case !isFilter(f):
-		case rejects && trimBlank(value) == "":
-			err = usageErrorf("-%s must not be empty", f.Name)
-		case value == "":
-			a.warnings = append(a.warnings, "-"+f.Name+" is empty, so it is ignored")
-		}
-	})
-	return err
 }
 
 // printHelpOrWrapUsageError prints the help if err is flag.ErrHelp. Otherwise it adds "see mongostore help" to err.

@@ -183,10 +183,10 @@ type storeStats struct {
 }
 
 type namedStatistic struct {
-	name                 string
-	value                int64
-	description          string
-	suggestedCommandArgs string // if value is not zero, the output suggests running mongostore with these arguments
+	name             string
+	value            int64
+	description      string
+	suggestedCommand string // printed if value is not zero
 }
 
 // MarshalJSON encodes the stats as one object with a field per count.

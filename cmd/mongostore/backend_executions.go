@@ -34,11 +34,11 @@ func (x *executionBackend) describeStats(s mongostore.Stats) storeStats {
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
 		{"pending", s.Pending, "executions with pending entries (due now or later)", ""},
 		{"due", s.Due, "due (a relay can claim them now)", ""},
-		{"leased", s.Leased, "leased by a relay", x.app.withQueue("stats -running")},
-		{"long_running", s.LongRunning, "long-running (the handler may be hung)", x.app.withQueue("stuck")},
-		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.withQueue("stuck")},
-		{"dead", s.Dead, "dead-lettered entries", x.app.withQueue("dead -causes")},
-		{"paused", s.Paused, "paused", x.app.withQueue("list -paused")},
+		{"leased", s.Leased, "leased by a relay", x.app.queueCommand("stats -running")},
+		{"long_running", s.LongRunning, "long-running (the handler may be hung)", x.app.queueCommand("stuck")},
+		{"backing_off", s.BackingOff, "backing off until the next attempt", x.app.queueCommand("stuck")},
+		{"dead", s.Dead, "dead-lettered entries", x.app.queueCommand("dead -causes")},
+		{"paused", s.Paused, "paused", x.app.queueCommand("list -paused")},
 	}}
 }
 
@@ -195,7 +195,7 @@ func (x *executionBackend) findDeadLetter(ctx context.Context, id string) (pendi
 		return all, nil
 	})
 	if err == nil && !found {
-		err = notFoundError("dead letter", id, x.app.withQueue("dead"))
+		err = notFoundError("dead letter", id, x.app.queueCommand("dead"))
 	}
 	return e, err
 }
@@ -209,7 +209,7 @@ func (x *executionBackend) findPendingEntry(ctx context.Context, id string) (pen
 		return pendingEntries(inspection), nil
 	})
 	if err == nil && !found || errors.Is(err, mongostore.ErrNotFound) || errors.Is(err, mongostore.ErrInvalid) {
-		err = notFoundError("entry", id, x.app.withQueue("stuck"))
+		err = notFoundError("entry", id, x.app.queueCommand("stuck"))
 	}
 	return e, err
 }
@@ -229,8 +229,8 @@ func pendingEntries(inspection *mongostore.Inspection) (all []pendingOrDeadEntry
 	return all
 }
 
-func notFoundError(noun, id, listArgs string) error {
-	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `mongostore " + listArgs + "` to list the IDs"}
+func notFoundError(noun, id, listCommand string) error {
+	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `" + listCommand + "` to list the IDs"}
 }
 
 func (x *executionBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {

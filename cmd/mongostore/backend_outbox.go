@@ -28,14 +28,14 @@ func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
 	defer cancel()
 	s, err := read(ctx)
 	return storeStats{oldestDueAt: s.OldestDue, counts: []namedStatistic{
-		{"pending", s.Pending, "pending deliveries (next for their handler and key)", "list -outbox -status pending"},
+		{"pending", s.Pending, "pending deliveries (next for their handler and key)", d.app.outboxCommand("list") + " -status pending"},
 		{"due", s.Due, "due (can be claimed now)", ""},
 		{"waiting", s.Waiting, "waiting behind an earlier delivery of their key", ""},
-		{"processing", s.Processing, "being processed by a handler", "stats -outbox -running"},
-		{"long_running", s.LongRunning, "long-running (the handler may be hung)", "stuck -outbox"},
-		{"backing_off", s.BackingOff, "backing off until the next attempt", "stuck -outbox"},
-		{"completed", s.Completed, "completed", "purge -outbox"},
-		{"dead", s.Dead, "dead-lettered", "dead -outbox -causes"},
+		{"processing", s.Processing, "being processed by a handler", d.app.outboxCommand("stats") + " -running"},
+		{"long_running", s.LongRunning, "long-running (the handler may be hung)", d.app.outboxCommand("stuck")},
+		{"backing_off", s.BackingOff, "backing off until the next attempt", d.app.outboxCommand("stuck")},
+		{"completed", s.Completed, "completed", d.app.outboxCommand("purge")},
+		{"dead", s.Dead, "dead-lettered", d.app.outboxCommand("dead") + " -causes"},
 	}}, err
 }
 
@@ -67,7 +67,7 @@ func (d *outboxBackend) deadLetters(ctx context.Context, filter deadLetterFilter
 func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && e.Status != "dead" {
-		err = notFoundError("dead letter", id, "dead -outbox")
+		err = notFoundError("dead letter", id, d.app.outboxCommand("dead"))
 	}
 	return e, err
 }
@@ -75,7 +75,7 @@ func (d *outboxBackend) findDeadLetter(ctx context.Context, id string) (pendingO
 func (d *outboxBackend) findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error) {
 	e, err := d.findDelivery(ctx, id)
 	if err == nil && e.isFinishedDelivery() {
-		err = notFoundError("unfinished delivery", id, "stuck -outbox")
+		err = notFoundError("unfinished delivery", id, d.app.outboxCommand("stuck"))
 	}
 	return e, err
 }
@@ -90,7 +90,7 @@ func (d *outboxBackend) findDelivery(ctx context.Context, id string) (pendingOrD
 	case err != nil:
 		return pendingOrDeadEntry{}, err
 	case found == nil:
-		return pendingOrDeadEntry{}, notFoundError("delivery", id, "list -outbox")
+		return pendingOrDeadEntry{}, notFoundError("delivery", id, d.app.outboxCommand("list"))
 	}
 	return entryFromDelivery(*found), nil
 }
@@ -110,7 +110,7 @@ func (d *outboxBackend) moveToDeadLetters(ctx context.Context, e pendingOrDeadEn
 	err := d.Bury(ctx, &outbox.Delivery{ID: e.ID}, cause)
 	if errors.Is(err, mongostore.ErrLeaseLost) {
 		problem := "cannot bury " + shellQuoteID(e.ID) + ", which is being processed or is waiting behind another delivery"
-		return &skipError{exitError{exitNotFound, problem, "check with `mongostore " + d.app.withOutbox("show") + "` and try again"}}
+		return &skipError{exitError{exitNotFound, problem, "check with `" + d.app.outboxCommand("show") + "` and try again"}}
 	}
 	return err
 }

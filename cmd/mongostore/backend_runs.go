@@ -29,13 +29,13 @@ func (x *executionBackend) runQueries() *runquery.Queue { return runquery.Open(x
 func (r runBackend) readStats(ctx context.Context) (storeStats, error) {
 	counts, err := r.engine.Stats(ctx)
 	s := r.describeStats(counts.Stats)
-	stuck := r.app.withQueue("stuck")
+	stuck := r.app.queueCommand("stuck")
 	s.counts[0].description = "runs with pending work (due now or later)"
 	s.counts = append(s.counts,
 		namedStatistic{"retrying", counts.Retrying, "runs with a failing step, or blocked by a bug", stuck},
 		namedStatistic{"failing", counts.Failing, "of those need attention (blocked, or failing for StuckAfter)", ""},
 		namedStatistic{"blocked", counts.Blocked, "of those are blocked by a bug", ""},
-		namedStatistic{"stopped_schedules", counts.StoppedSchedules, "stopped schedules", r.app.withQueue("schedules")},
+		namedStatistic{"stopped_schedules", counts.StoppedSchedules, "stopped schedules", r.app.queueCommand("schedules")},
 	)
 	return s, err
 }

@@ -12,15 +12,14 @@ import (
 const buriedByHand = "buried by hand"
 
 var buryCmd = subcommand{
-	name:          "bury",
-	argsSynopsis:  "ENTRY...",
-	minArgs:       1,
-	maxArgs:       -1,
-	defineFlags:   buryCommand,
-	changesData:   true,
-	allowsEmptyDB: true,
-	summary:       "dead-letter pending entries, which unblocks the entries behind them",
-	help:          "  It does not stop a running handler; see interrupt.\n",
+	name:         "bury",
+	argsSynopsis: "ENTRY...",
+	minArgs:      1,
+	maxArgs:      -1,
+	defineFlags:  buryCommand,
+	changesData:  true,
+	summary:      "dead-letter pending entries, which unblocks the entries behind them",
+	help:         "  It does not stop a running handler; see interrupt.\n",
 }
 
 func buryCommand(flags *flag.FlagSet) commandFunc {

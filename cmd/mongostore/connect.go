@@ -101,33 +101,15 @@ func (a *app) openBackend(ctx context.Context) (backend, error) {
 	return x.backend(), nil
 }
 
-// checkStoreSelection checks for flags that may select a different store than the user intends, and returns an error or adds a warning. For
-// example, an empty -db or -prefix usually comes from an unset shell variable.
-func (a *app) checkStoreSelection() error {
+// warnOfUnintendedStore adds a warning if the flags or variables may select a different store than the user intends.
+func (a *app) warnOfUnintendedStore() {
 	cmd := a.line.cmd
-	line := &a.line
 	if !cmd.opensBothStores {
 		a.warnOfIgnoredPrefix()
 	}
-	if !cmd.changesData {
-		return nil
-	}
-	if line.isEmpty("db") && !cmd.allowsEmptyDB {
-		return usageErrorf("-db must not be empty")
-	}
-	if _, given := line.given["uri"]; !given && a.uriSource == "MONGODB_URI" {
+	if _, given := a.line.given["uri"]; cmd.changesData && !given && a.uriSource == "MONGODB_URI" {
 		a.warnings = append(a.warnings, "MONGOSTORE_URI is not set, so the server is that of MONGODB_URI")
 	}
-	if line.isEmpty("prefix") && !a.useOutbox {
-		a.warnings = append(a.warnings, "-prefix is empty, so the store without a prefix is selected")
-	}
-	if line.isEmpty("outbox-prefix") && a.useOutbox {
-		a.warnings = append(a.warnings, "-outbox-prefix is empty, so the prefix is outbox_")
-	}
-	if line.isEmpty("queue") {
-		a.warnings = append(a.warnings, "-queue is empty, so the queue without a name is selected")
-	}
-	return nil
 }
 
 // warnOfIgnoredPrefix warns if the only prefix on the command line belongs to the store that is not selected.
@@ -231,7 +213,8 @@ func (a *app) verifyCollectionExists(ctx context.Context, name string, wantIndex
 	case !state.Exists:
 		return a.missingCollectionError(ctx, name)
 	case len(state.Missing) > 0:
-		a.logf("%s.%s is missing %s, so queries will be slow: run `mongostore %s`", a.dbName, name, pluralize(len(state.Missing), "index", "indexes"), a.withStore("setup"))
+		a.logf("%s.%s is missing %s, so queries will be slow: run `%s`",
+			a.dbName, name, pluralize(len(state.Missing), "index", "indexes"), a.storeCommand("setup"))
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func TestConnectionStringSources(t *testing.T) {
 		{"", "bad", "stats", "MONGODB_URI is not a connection string"},
 		{"bad", "worse", "stats", "MONGOSTORE_URI is not a connection string"},
 		{"", "worse", "stats -uri bad", "-uri is not a connection string"},
-		{"", "worse", "stats -uri=", "no connection string"},
+		{"", "worse", "stats -uri=", "-uri must not be empty"},
 	} {
 		env := map[string]string{"MONGOSTORE_URI": c.own, "MONGODB_URI": c.fallback}
 		a := &app{processEnvironment: processEnvironment{getenv: func(name string) string { return env[name] }}}
@@ -48,17 +48,12 @@ func TestChangesWarnOfAnUnintendedStore(t *testing.T) {
 	t.Parallel()
 	s := &fixture{uri: "mongodb://" + startClosingServer(t) + "/shop?serverSelectionTimeoutMS=1"}
 	for line, want := range map[string]string{
-		"delete a -outbox-prefix x":            "-outbox-prefix is ignored without -outbox",
-		"interrupt a -outbox -prefix x":        "-prefix is ignored with -outbox",
-		"setup -outbox -prefix x":              "-prefix is ignored with -outbox",
-		"purge -older 1d -db=":                 "-db is empty, so the database is shop",
-		"purge -older 1d -prefix=":             "-prefix is empty, so the store without a prefix is selected",
-		"purge -older 1d -queue=":              "-queue is empty, so the queue without a name is selected",
-		"discard -all -outbox -outbox-prefix=": "-outbox-prefix is empty, so the prefix is outbox_",
+		"delete a -outbox-prefix x":     "-outbox-prefix is ignored without -outbox",
+		"interrupt a -outbox -prefix x": "-prefix is ignored with -outbox",
+		"setup -outbox -prefix x":       "-prefix is ignored with -outbox",
 	} {
 		s.requireRun(t, line, exitServerError, want)
 	}
-	s.requireRun(t, "discard -all -yes -db=", exitUsage, "-db must not be empty")
 
 	env := map[string]string{"MONGODB_URI": s.uri}
 	var stderr mongotest.LogBuffer

@@ -17,12 +17,11 @@ func (s *deadLetterFilter) addFlags(flags *flag.FlagSet) {
 }
 
 var deadCmd = subcommand{
-	name:               "dead",
-	defineFlags:        listDeadLettersCommand,
-	allowsEmptyFilters: true,
-	summary:            "list dead letters",
-	extraArgsHint:      "to inspect one execution, use `mongostore show ID`",
-	help:               "  To deliver them, use requeue. To remove them for good, use discard.\n",
+	name:          "dead",
+	defineFlags:   listDeadLettersCommand,
+	summary:       "list dead letters",
+	extraArgsHint: "to inspect one execution, use `mongostore show ID`",
+	help:          "  To deliver them, use requeue. To remove them for good, use discard.\n",
 }
 
 func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
@@ -49,14 +48,12 @@ func listDeadLettersCommand(flags *flag.FlagSet) commandFunc {
 }
 
 var requeueCmd = subcommand{
-	name:               "requeue",
-	argsSynopsis:       "[ENTRY...]",
-	maxArgs:            -1,
-	defineFlags:        requeueCommand,
-	changesData:        true,
-	allowsEmptyFilters: true,
-	allowsEmptyDB:      true,
-	summary:            "requeue dead letters for delivery, selected by ID or by cause",
+	name:         "requeue",
+	argsSynopsis: "[ENTRY...]",
+	maxArgs:      -1,
+	defineFlags:  requeueCommand,
+	changesData:  true,
+	summary:      "requeue dead letters for delivery, selected by ID or by cause",
 }
 
 func requeueCommand(flags *flag.FlagSet) commandFunc {
@@ -70,7 +67,7 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 		c := a.changeDeadLetters(found.letters, store.requeue,
 			"not requeued (malformed, or changed by another process; "+a.suggest("discard")+" removes malformed ones)")
 		c.effectDescription = "be requeued, with the attempt count reset"
-		c.successHint = "Run `mongostore " + a.withStore("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
+		c.successHint = "Run `" + a.storeCommand("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
 		return a.applyChange(ctx, c)
 	}
 }
@@ -129,7 +126,7 @@ func (s *deadLetterSelection) find(ctx context.Context, a *app, ids []string) (b
 		found.add(e)
 	}
 	if len(found.letters) == 0 {
-		hint := "run `mongostore " + a.withStore("dead") + "` to list them"
+		hint := "run `" + a.storeCommand("dead") + "` to list them"
 		if id := s.filter.executionID; id != "" {
 			hint += ", or " + a.suggest("show", id) + " for those of its children"
 		}
@@ -155,7 +152,8 @@ func (a *app) changeDeadLetters(
 				}
 			}
 			if remaining := int64(len(letters)) - done.Load(); remaining > 0 {
-				return done.Load(), &exitError{exitProblemFound, pluralize(remaining, "dead letter was ", "dead letters were ") + ifSkipped, "run `mongostore " + a.withStore("dead") + "` to list the rest"}
+				problem := pluralize(remaining, "dead letter was ", "dead letters were ") + ifSkipped
+				return done.Load(), &exitError{exitProblemFound, problem, "run `" + a.storeCommand("dead") + "` to list the rest"}
 			}
 			return done.Load(), nil
 		},

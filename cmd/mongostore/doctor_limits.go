@@ -69,7 +69,7 @@ func (x *checkup) reportLimitFindings(all []limits.Finding) {
 	}
 	if more := longWaits - maxLongWaits; more > 0 {
 		x.addFinding(severityBad, pluralize(more, "more key has", "more keys have")+" waited over "+spellDuration(limits.LongWaitAfter)+
-			" for a limit", "run `mongostore "+x.withQueue("limits")+"` to see the quotas and the fullest keys")
+			" for a limit", "run `"+x.queueCommand("limits")+"` to see the quotas and the fullest keys")
 	}
 }
 

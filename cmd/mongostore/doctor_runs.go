@@ -28,7 +28,7 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 			failing.add(row)
 		}
 	}
-	list := "run `mongostore " + x.withQueue("stuck") + "` to list the runs; "
+	list := "run `" + x.queueCommand("stuck") + "` to list the runs; "
 	x.reportDifferences(byDifference)
 	if blocked.count > 0 {
 		x.reportBlockedRuns(&blocked, list+"deploy a fix, then run ")
@@ -52,7 +52,7 @@ func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	}
 	if rest := len(keys) - maxShown; rest > 0 {
 		x.addFinding(severityBad, "and "+pluralize(rest, "more difference from the code blocks", "more differences from the code block")+" runs",
-			"run `mongostore "+x.withQueue("stuck -causes")+"` to list them")
+			"run `"+x.queueCommand("stuck -causes")+"` to list them")
 	}
 }
 
@@ -93,7 +93,7 @@ func (g *failureGroup) suggestRetry(a *app) string {
 	if g.count == 1 {
 		return a.suggest("retry -yes", g.example.ID)
 	}
-	return "`mongostore " + a.withQueue("retry -all -yes") + "`"
+	return "`" + a.queueCommand("retry -all -yes") + "`"
 }
 
 func (g *failureGroup) describe(a *app) string {

@@ -129,13 +129,13 @@ func (x *checkup) checkNotificationCollection(name, callSetup string) {
 // execution store.
 func (x *checkup) setupCommandFor(isOutbox bool, flags string) string {
 	if isOutbox {
-		return "`mongostore " + x.withOutbox("setup") + flags + " -yes`"
+		return "`" + x.outboxCommand("setup") + flags + " -yes`"
 	}
-	return "`mongostore " + x.withQueue("setup") + flags + " -yes`"
+	return "`" + x.queueCommand("setup") + flags + " -yes`"
 }
 
 func (x *checkup) repairAllCommand() string {
-	return "`mongostore " + x.withQueue("repair") + " -all -yes`"
+	return "`" + x.queueCommand("repair") + " -all -yes`"
 }
 
 // dropIndexAdvice returns the mongosh command that drops a conflicting index. The program never drops the index itself, because the

@@ -146,6 +146,7 @@ func (x *checkup) reportOverdueWork(overdue time.Duration, hasLeases bool, split
 			"check "+split.nameSource+" of each "+split.worker+"; if one covers that work, other "+split.noun+"s occupy all its workers")
 	}
 	if len(unserved) == 0 || split.hasServedBacklog() {
-		x.addFinding(severityBad, problem+" although workers are active", "run `mongostore watch"+hints.storeFlag+"`; if the backlog does not shrink, add workers or processes")
+		x.addFinding(severityBad, problem+" although workers are active",
+			"run "+hints.suggest("watch")+"; if the backlog does not shrink, add workers or processes")
 	}
 }

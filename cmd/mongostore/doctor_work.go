@@ -15,8 +15,13 @@ import (
 
 // backlogHints holds the parts of a fix that depend on the store.
 type backlogHints struct {
-	storeFlag string // such as " -outbox" or ""
-	worker    string // completes the advice "check that ...", which is printed if no worker is active
+	command func(args string) string // app.queueCommand or app.outboxCommand
+	worker  string                   // completes the advice "check that ...", which is printed if no worker is active
+}
+
+// suggest returns a command for the store in backquotes. The arguments in rest follow the flags that select the store.
+func (h backlogHints) suggest(args string, rest ...string) string {
+	return "`" + joinWords(append([]string{h.command(args)}, rest...)) + "`"
 }
 
 func checkExecutionBacklog(ctx context.Context, x *checkup) error {
@@ -26,11 +31,12 @@ func checkExecutionBacklog(ctx context.Context, x *checkup) error {
 	}
 	if x.useFlow {
 		anyRun := func(context.Context) (workSplit, error) { return workSplit{}, nil }
-		hints := backlogHints{x.withQueue(""), "some process calls Engine.Run for this queue"}
+		hints := backlogHints{x.queueCommand, "some process calls Engine.Run for this queue"}
 		return x.checkBacklog(admin.SkipSleepingRuns(ctx), runBackend{executionBackend: store}, anyRun, hints)
 	}
 	byDefinition := func(ctx context.Context) (workSplit, error) { return x.splitByDefinition(ctx, store) }
-	return x.checkBacklog(ctx, store, byDefinition, backlogHints{x.withQueue(""), "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition"})
+	const worker = "some process runs a relay (Relay.Run), and that the relays' Definitions cover every definition"
+	return x.checkBacklog(ctx, store, byDefinition, backlogHints{x.queueCommand, worker})
 }
 
 func checkOutboxBacklog(ctx context.Context, x *checkup) error {
@@ -39,8 +45,8 @@ func checkOutboxBacklog(ctx context.Context, x *checkup) error {
 		return err
 	}
 	byHandler := func(ctx context.Context) (workSplit, error) { return x.splitByHandler(ctx, store) }
-	worker := "some process runs a bus (Bus.Run) with the handlers shown by `mongostore " + x.withOutbox("list") + " -status pending`"
-	return x.checkBacklog(ctx, store, byHandler, backlogHints{x.withOutbox(""), worker})
+	worker := "some process runs a bus (Bus.Run) with the handlers shown by `" + x.outboxCommand("list") + " -status pending`"
+	return x.checkBacklog(ctx, store, byHandler, backlogHints{x.outboxCommand, worker})
 }
 
 // checkBacklog reports overdue, long-running, dead-lettered and failing work, each with a suggested fix.
@@ -62,13 +68,13 @@ func (x *checkup) checkBacklog(ctx context.Context, store backend, readSplit wor
 	if runs, isQueue := store.(runBackend); isQueue && s.countByName("failing") > 0 {
 		err = x.reportFailingRuns(ctx, runs.executionBackend)
 	}
-	err = cmp.Or(err, x.reportLastingFailure(ctx, store, hints.storeFlag))
-	x.reportCounts(s, hints.storeFlag)
+	err = cmp.Or(err, x.reportLastingFailure(ctx, store, hints))
+	x.reportCounts(s, hints)
 	return err
 }
 
 // reportLastingFailure reports the oldest failure if it has lasted for x.failingAfter.
-func (x *checkup) reportLastingFailure(ctx context.Context, store backend, storeFlag string) error {
+func (x *checkup) reportLastingFailure(ctx context.Context, store backend, hints backlogHints) error {
 	f, err := store.OldestFailure(ctx)
 	if err != nil || f.Since.IsZero() || x.now().Sub(f.Since) < x.failingAfter {
 		return err
@@ -78,40 +84,43 @@ func (x *checkup) reportLastingFailure(ctx context.Context, store backend, store
 		problem += "; the error is: " + summarizeError(f.Error)
 	}
 	x.addFinding(severityBad, problem,
-		"run `mongostore stuck"+storeFlag+"` to list all failures; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
+		"run "+hints.suggest("stuck")+" to list all failures; after a fix, "+hints.suggest("retry", "-all -yes")+" ends the backoffs")
 	return nil
 }
 
 // reportCounts adds findings for long-running, dead-lettered, retrying and paused work.
-func (x *checkup) reportCounts(s storeStats, storeFlag string) {
+func (x *checkup) reportCounts(s storeStats, hints backlogHints) {
+	stuck := "run " + hints.suggest("stuck")
+	interrupt := "take a goroutine dump of the process, then run " + hints.suggest("interrupt", "ID -yes")
 	if n := s.countByName("long_running"); n > 0 && x.useFlow {
 		x.addFinding(severityBad, pluralize(n, "run has", "runs have")+" been executing for longer than flow.Options.StuckAfter and may be hung",
-			"run `mongostore stuck"+storeFlag+"` to find the run, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the step ignores its context. "+
+			stuck+" to find the run, "+interrupt+", or restart the process if the step ignores its context. "+
 				"Give the step a StepOptions.Timeout that it respects, or raise flow.Options.StuckAfter if it needs this long")
 	} else if n > 0 {
 		x.addFinding(severityBad, pluralize(n, "handler has", "handlers have")+" been running longer than StuckAfter and may be hung",
-			"run `mongostore stuck"+storeFlag+"` to find the entry, take a goroutine dump of the process, then run `mongostore interrupt"+storeFlag+" ID -yes`, or restart the process if the handler ignores its context. "+
+			stuck+" to find the entry, "+interrupt+", or restart the process if the handler ignores its context. "+
 				"Give the handler a timeout that it respects, or raise StuckAfter if it needs this long")
 	}
 	if n := s.countByName("dead"); n > 0 {
-		giveUp := "`mongostore discard" + storeFlag + " -cause TEXT`"
+		giveUp := hints.suggest("discard", "-cause TEXT")
 		if x.useFlow {
-			giveUp = "`mongostore terminate" + storeFlag + " RUN`"
+			giveUp = hints.suggest("terminate", "RUN")
 		}
-		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention", "run `mongostore dead -causes"+storeFlag+"` to list the causes, fix them, then run `mongostore requeue"+storeFlag+" -cause TEXT -yes`. "+
-			"If a cause cannot be fixed, use "+giveUp)
+		x.addFinding(severityBad, pluralize(n, "dead letter needs", "dead letters need")+" attention",
+			"run "+hints.suggest("dead -causes")+" to list the causes, fix them, then run "+hints.suggest("requeue", "-cause TEXT -yes")+
+				". If a cause cannot be fixed, use "+giveUp)
 	}
 	if n := s.countByName("backing_off"); n > 0 {
-		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried", "run `mongostore stuck"+storeFlag+"` to see the errors; after a fix, `mongostore retry"+storeFlag+" -all -yes` ends the backoffs")
+		x.addFinding(severityNote, pluralize(n, "delivery is", "deliveries are")+" failing and being retried",
+			stuck+" to see the errors; after a fix, "+hints.suggest("retry", "-all -yes")+" ends the backoffs")
 	}
 	if n := s.countByName("retrying") - s.countByName("failing"); n > 0 {
-		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying, but not counted as failing",
-			"run `mongostore stuck"+storeFlag+"` to see the errors")
+		x.addFinding(severityNote, pluralize(n, "run is", "runs are")+" retrying, but not counted as failing", stuck+" to see the errors")
 	}
 	if n := s.countByName("paused"); n > 0 {
 		singular := "execution is"
 		plural := "executions are"
-		advice := "run `mongostore list -paused" + storeFlag + "` to find them, and `mongostore resume" + storeFlag + " ID -yes` to end a pause"
+		advice := "run " + hints.suggest("list -paused") + " to find them, and " + hints.suggest("resume", "ID -yes") + " to end a pause"
 		if x.useFlow {
 			singular = "run is"
 			plural = "runs are"

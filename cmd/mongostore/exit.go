@@ -123,7 +123,7 @@ func (a *app) describeCause(err error) *exitError {
 		return &exitError{exitUsage, err.Error(), ""}
 	case errors.Is(err, context.DeadlineExceeded):
 		return &exitError{exitServerError, "timed out waiting for the server",
-			"check its load, and run `mongostore " + a.withStore("doctor") + "` to find missing indexes"}
+			"check its load, and run `" + a.storeCommand("doctor") + "` to find missing indexes"}
 	}
 	return &exitError{exitServerError, err.Error(), ""}
 }

@@ -58,12 +58,21 @@ func (s *fixture) run(t *testing.T, args ...string) runResult {
 
 func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput func(out string), args ...string) runResult {
 	t.Helper()
-	env := map[string]string{"MONGOSTORE_URI": s.uri, "MONGOSTORE_QUEUE": s.queueVariable}
+	env := map[string]string{"MONGOSTORE_URI": s.uri}
+	if s.queueVariable != "" {
+		env["MONGOSTORE_QUEUE"] = s.queueVariable
+	}
 	if s.db != nil {
 		env["MONGOSTORE_DB"] = s.db.Name()
 	}
 	out, errs := &mongotest.LogBuffer{OnWrite: onOutput}, &mongotest.LogBuffer{OnWrite: s.onLog}
-	w := processEnvironment{stdin: strings.NewReader(s.stdin), stdout: out, stderr: errs, terminalColumns: s.terminalColumns, stderrIsTerminal: s.terminalColumns > 0, getenv: func(name string) string { return env[name] }, now: s.now}
+	w := environmentOf(env)
+	w.stdin = strings.NewReader(s.stdin)
+	w.stdout = out
+	w.stderr = errs
+	w.terminalColumns = s.terminalColumns
+	w.stderrIsTerminal = s.terminalColumns > 0
+	w.now = s.now
 	if w.now == nil {
 		w.now = time.Now
 	}
@@ -74,6 +83,14 @@ func (s *fixture) runWithContext(t *testing.T, ctx context.Context, onOutput fun
 		require.Equal(t, 1, strings.Count(r.err, "\n"), "a usage error must be one line: %s", r.err)
 	}
 	return r
+}
+
+func environmentOf(variables map[string]string) processEnvironment {
+	env := processEnvironment{getenv: func(name string) string { return variables[name] }, setVariables: map[string]bool{}}
+	for name := range variables {
+		env.setVariables[name] = true
+	}
+	return env
 }
 
 // jsonLines decodes the output of a command that ran with -json.

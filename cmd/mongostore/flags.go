@@ -23,6 +23,7 @@ type commandLine struct {
 	args       []string
 	stdinIndex []int             // the positions in args of each "-" before "--"
 	given      map[string]string // the last value of each flag
+	blankFlags []string          // the flags of which any value was empty or only white space
 	// queryFlags holds the subcommand's own flags and -json from the command line, quoted and each after a space. They are repeated when the
 	// same command is suggested for a queue.
 	queryFlags   string
@@ -152,6 +153,9 @@ func (c *commandLine) set(f *flag.Flag, value string) error {
 		return usageErrorf("-%s was given twice with different values, but takes only one", f.Name)
 	}
 	c.given[f.Name] = value
+	if trimBlank(value) == "" {
+		c.blankFlags = append(c.blankFlags, f.Name)
+	}
 	if f.Name == "json" || !slices.Contains(globalFlagNames, f.Name) {
 		c.queryFlags += " -" + f.Name
 		if !isBoolFlag(f) || value != "true" {
@@ -167,6 +171,27 @@ func (c *commandLine) set(f *flag.Flag, value string) error {
 	}
 	if err != nil {
 		return usageErrorf("invalid value for -%s: %s", f.Name, err)
+	}
+	return nil
+}
+
+// storeFlagVariables maps each flag that selects a store to the environment variable that it overrides.
+var storeFlagVariables = map[string]string{
+	"db": "MONGOSTORE_DB", "prefix": "MONGOSTORE_PREFIX", "outbox-prefix": "MONGOSTORE_OUTBOX_PREFIX", "queue": "MONGOSTORE_QUEUE",
+}
+
+// rejectBlankFlags rejects a flag with an empty value, which usually comes from an unset shell variable. Otherwise `purge -db "$DB"` would
+// delete from another database, and `discard -execution "$ID" -cause x` from every execution. There is one exception: a subcommand that
+// only reads accepts an empty flag that selects a store, and uses the default.
+func (c *commandLine) rejectBlankFlags() error {
+	for _, name := range c.blankFlags {
+		variable, selectsStore := storeFlagVariables[name]
+		switch {
+		case !selectsStore:
+			return usageErrorf("-%s must not be empty", name)
+		case c.cmd.changesData:
+			return usageErrorf("-%s must not be empty; to use the default, omit it and unset %s", name, variable)
+		}
 	}
 	return nil
 }

@@ -6,44 +6,54 @@ import (
 	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
-// withStore adds the flags that select the current store to the arguments of a suggested command. Without them,
-// the command could change another store.
-func (a *app) withStore(args string) string {
+// storeCommand returns the command line with args, and with the flags that select the current store. Without those, a suggested command
+// could change another store.
+//
+// Subcommands that change data reject an empty flag. To select the default prefix or queue, the line therefore clears its variable, if that
+// is set. It does so even if the variable is empty, because the user may have cleared it for the current command only.
+func (a *app) storeCommand(args string) string {
 	if a.useOutbox {
-		return a.withOutbox(args)
+		return a.outboxCommand(args)
 	}
-	return a.withQueue(args)
+	return a.queueCommand(args)
 }
 
-// withQueue adds the flags that select the current queue, or the execution store if no queue is selected. It ignores -outbox.
-func (a *app) withQueue(args string) string {
-	args += a.givenFlags("db", "prefix")
-	if a.useFlow {
-		return args + " " + a.queueFlag(a.queueName)
+// queueCommand is storeCommand for the current queue, or for the execution store if no queue is selected. It ignores -outbox.
+func (a *app) queueCommand(args string) string {
+	line := a.databaseCommand(args)
+	switch {
+	case !a.useFlow:
+		return line
+	case a.queueName == "" && a.setVariables["MONGOSTORE_QUEUE"]:
+		return "MONGOSTORE_QUEUE= " + line + " -flow"
 	}
-	return args
+	return line + " " + a.queueFlag(a.queueName)
 }
 
-func (a *app) withOutbox(args string) string {
-	return args + a.givenFlags("db", "outbox-prefix") + " -outbox"
+// databaseCommand is storeCommand for the current database and Config.Prefix.
+func (a *app) databaseCommand(args string) string {
+	line := "mongostore " + args + a.givenFlag("db", a.dbName) + a.givenFlag("prefix", a.configPrefix)
+	if a.configPrefix == "" && a.setVariables["MONGOSTORE_PREFIX"] {
+		return "MONGOSTORE_PREFIX= " + line
+	}
+	return line
 }
 
-// givenFlags returns the named flags with their values, each after a space. It omits those that are not on the command line.
-func (a *app) givenFlags(names ...string) (flags string) {
-	for _, name := range names {
-		if value, given := a.line.given[name]; given {
-			if name == "db" {
-				value = a.dbName // print the resolved name, because most commands that change data would reject an empty -db
-			}
-			flags += " -" + name + " " + shellQuoteID(value)
-		}
+func (a *app) outboxCommand(args string) string {
+	return "mongostore " + args + a.givenFlag("db", a.dbName) + a.givenFlag("outbox-prefix", a.outboxPrefix) + " -outbox"
+}
+
+// givenFlag returns a space and the named flag with value. It returns "" if value is empty, or the flag is not on the command line.
+func (a *app) givenFlag(name, value string) string {
+	if _, given := a.line.given[name]; !given || value == "" {
+		return ""
 	}
-	return flags
+	return " -" + name + " " + shellQuoteID(value)
 }
 
 // commandFor returns the command line that applies a subcommand to the selected store, with at most one ID.
 func (a *app) commandFor(subcommand string, ids ...string) string {
-	line := "mongostore " + a.withStore(subcommand)
+	line := a.storeCommand(subcommand)
 	for _, id := range ids {
 		if shellword.NeedsSeparator(id) || isBoolWord(id) {
 			line += " --"
@@ -93,7 +103,7 @@ func quotedEntryIDs(entries []pendingOrDeadEntry) (ids []string) {
 
 // commandForDeadLetters returns the command line that applies a subcommand to the dead letters of an execution.
 func (a *app) commandForDeadLetters(subcommand, id string) string {
-	return "mongostore " + a.withQueue(subcommand) + " -execution " + shellQuoteID(id)
+	return a.queueCommand(subcommand) + " -execution " + shellQuoteID(id)
 }
 
 func (a *app) suggestForDeadLetters(subcommand, id string) string {

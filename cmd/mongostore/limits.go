@@ -117,7 +117,7 @@ func (a *app) readLimit(ctx context.Context, set *limits.Set, name string) (*lim
 	defer cancel()
 	reports, _ := set.Reports(ctx) // on error, suggest no name
 	problem := "limit " + shellQuoteID(name) + " not found" + didYouMean(nearestName(name, limitNames(reports)))
-	return nil, &exitError{exitNotFound, problem, "run `mongostore " + a.withQueue("limits") + "` to list the limits; " + storeLimitsAdvice}
+	return nil, &exitError{exitNotFound, problem, "run `" + a.queueCommand("limits") + "` to list the limits; " + storeLimitsAdvice}
 }
 
 func limitNames(reports []*limits.Report) (names []string) {
@@ -131,7 +131,7 @@ func limitNames(reports []*limits.Report) (names []string) {
 // command is not read as `limits set` or `limits repair`.
 func (a *app) commandForLimit(subcommand, name string) string {
 	if slices.Contains(secondWords(a.commands, subcommand), name) {
-		return "mongostore " + a.withQueue(subcommand) + " -- " + name
+		return a.queueCommand(subcommand) + " -- " + name
 	}
 	return a.commandFor(subcommand, name)
 }

@@ -42,6 +42,6 @@ func (a *app) noteLimits(ctx context.Context, store backend) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if set, _ := existingLimits(ctx, runs.Store); set != nil { // on error, give no hint
-		a.logf("waits for limits are not included: see `mongostore %s`", a.withQueue("limits"))
+		a.logf("waits for limits are not included: see `%s`", a.queueCommand("limits"))
 	}
 }

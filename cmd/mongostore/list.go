@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"flag"
-	"slices"
 	"strings"
 )
 
@@ -40,7 +39,6 @@ var (
 var listCmd = subcommand{
 	name:                  "list",
 	defineFlags:           listCommand,
-	allowsEmptyFilters:    true,
 	triesQueuesIfNotFound: true,
 	triesQueuesIfEmpty:    true,
 	summary:               "list executions by status, definition, parent or labels",
@@ -68,7 +66,7 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		f.statuses = slices.DeleteFunc(slices.Clone(*statuses), func(status string) bool { return status == "" })
+		f.statuses = *statuses
 		noun, _ := a.itemNouns()
 		t := a.newTableWriter(store.listColumns())
 		hasLimitWait := false
@@ -79,7 +77,7 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		})
 		_ = t.Flush() // the command ignores write errors in all text output
 		if hasLimitWait {
-			a.logf("for the runs that wait for a limit, see `mongostore %s`", a.withQueue("limits"))
+			a.logf("for the runs that wait for a limit, see `%s`", a.queueCommand("limits"))
 		}
 		return err
 	}

@@ -61,7 +61,6 @@ func TestListFiltersAsTyped(t *testing.T) {
 		{"list -status WAITING,FAILD", "w", "no execution has the status FAILD (did you mean FAILED?)"},
 		{"list -status WAITING,FAILED -begins w", "w", ""},
 		{"list -status NEW", "", "in use: ' DONE', DONE, FAILED, WAITING, paid, 'paid, late'"},
-		{"list -status '' -begins d", "d1 d2", "-status is empty, so it is ignored"},
 		{"list -status -flow", "", "-status took -flow as its value"},
 		{"list -definition Chekout", "", "did you mean checkout?"},
 		{"list -parent W_", "", "no execution has the parent 'W ' (did you mean w?)"},

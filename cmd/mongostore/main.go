@@ -15,7 +15,10 @@ func main() {
 	context.AfterFunc(ctx, stop) // a second Ctrl-C terminates the process immediately
 	env := processEnvironment{
 		stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr, stdinIsTerminal: isTerminal(os.Stdin), stderrIsTerminal: isTerminal(os.Stderr),
-		getenv: os.Getenv, now: time.Now,
+		getenv: os.Getenv, setVariables: map[string]bool{}, now: time.Now,
+	}
+	for _, name := range storeFlagVariables {
+		_, env.setVariables[name] = os.LookupEnv(name)
 	}
 	if isTerminal(os.Stdout) {
 		env.terminalColumns = terminalWidth(os.Getenv("COLUMNS"))
@@ -31,6 +34,7 @@ type processEnvironment struct {
 	terminalColumns  int  // 0 if stdout is not a terminal, which disables truncation
 	stderrIsTerminal bool // progress is shown only on a terminal
 	getenv           func(string) string
+	setVariables     map[string]bool // which of storeFlagVariables are set, even to an empty value
 	now              func() time.Time
 }
 

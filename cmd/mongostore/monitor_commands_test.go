@@ -31,12 +31,15 @@ func getPage(t *testing.T, pages http.Handler, page string) *httptest.ResponseRe
 func (s *fixture) pasteFromPage(t *testing.T, pages http.Handler, page, subcommand string, flags ...string) runResult {
 	t.Helper()
 	body := getPage(t, pages, page).Body.String()
-	match := regexp.MustCompile(`[“>]mongostore (` + subcommand + `[^”<]*)`).FindStringSubmatch(body)
+	match := regexp.MustCompile(`[“>]((?:MONGOSTORE_\w+= )*)mongostore (` + subcommand + `[^”<]*)`).FindStringSubmatch(body)
 	require.NotNil(t, match, body)
-	words := strings.Split(runInShell(t, "sh", "C", `printf '%s\000' `+html.UnescapeString(match[1])), "\x00")
+	words := strings.Split(runInShell(t, "sh", "C", `printf '%s\000' `+html.UnescapeString(match[2])), "\x00")
 	env := map[string]string{
 		"MONGOSTORE_URI": s.uri, "MONGOSTORE_DB": "not.valid", "MONGOSTORE_PREFIX": "other_", "MONGOSTORE_OUTBOX_PREFIX": "other_",
 		"MONGOSTORE_QUEUE": "other",
+	}
+	for assignment := range strings.FieldsSeq(match[1]) {
+		delete(env, strings.TrimSuffix(assignment, "="))
 	}
 	out := new(mongotest.LogBuffer)
 	process := processEnvironment{stdout: out, stderr: out, getenv: func(name string) string { return env[name] }, now: time.Now}

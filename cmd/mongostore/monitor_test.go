@@ -144,7 +144,7 @@ func TestMonitorRejectsUnsafeAndInvalidFlags(t *testing.T) {
 	t.Parallel()
 	for reason, all := range map[string][][]string{
 		"requires a password":          {{"-listen", ":8080"}, {"-listen", "0.0.0.0"}, {"-listen", "::"}, {"-listen", "http://192.0.2.1:80/"}},
-		"-listen must be HOST:PORT":    {{"-listen", ""}, {"-listen", "65536"}, {"-listen", "localhost:http"}, {"-listen", "mongodb://u:secret@localhost"}},
+		"-listen must be HOST:PORT":    {{"-listen", "65536"}, {"-listen", "localhost:http"}, {"-listen", "mongodb://u:secret@localhost"}},
 		"without wildcards":            {{"-host", "*.example"}},
 		"cannot read -password-file":   {{"-password-file", "secret"}},
 		"must hold one line":           {{"-password-file", writeFile(t, "\n")}, {"-password-file", writeFile(t, "a\nb")}, {"-password-file", writeFile(t, strings.Repeat("a", 5000))}},

@@ -29,7 +29,7 @@ func pauseCommand(*flag.FlagSet) commandFunc {
 		if a.useOutbox {
 			return usageErrorf("pause cannot be used with -outbox, because deliveries have no pause; to set one aside, use `mongostore bury -outbox`")
 		}
-		return a.changeExecutions(ctx, ids, "be paused until `mongostore "+a.withQueue("resume")+"`", (*executionBackend).planPause)
+		return a.changeExecutions(ctx, ids, "be paused until `"+a.queueCommand("resume")+"`", (*executionBackend).planPause)
 	}
 }
 

@@ -48,12 +48,25 @@ func (a *app) selectQueue(cmd *subcommand) error {
 	return nil
 }
 
-// queueFlag returns the flag that selects a queue, for suggested commands.
+// queueFlag returns the flag that selects a queue. That may be an empty -queue, which subcommands that change data reject.
 func (a *app) queueFlag(name string) string {
-	if name == "" && a.getenv("MONGOSTORE_QUEUE") == "" {
+	if name == "" && !a.conflictsWithQueueVariable(name) {
 		return "-flow"
 	}
 	return "-queue " + shellQuoteID(name)
+}
+
+// describeQueueFlag is like queueFlag, but returns advice that holds for every subcommand.
+func (a *app) describeQueueFlag(name string) string {
+	if a.conflictsWithQueueVariable(name) {
+		return "-flow without MONGOSTORE_QUEUE"
+	}
+	return a.queueFlag(name)
+}
+
+// conflictsWithQueueVariable reports whether name is that of the default queue, but -flow would select another queue.
+func (a *app) conflictsWithQueueVariable(name string) bool {
+	return name == "" && a.getenv("MONGOSTORE_QUEUE") != ""
 }
 
 var checkpointsPattern = regexp.MustCompile(`^(.*?)flow_(?:([A-Za-z0-9]+)_)?checkpoints$`)
@@ -197,10 +210,11 @@ func (a *app) executionNotFoundError(ctx context.Context, id string) error {
 	defer cancel()
 	for _, queue := range a.probeQueues(ctx) {
 		if a.queueHasRun(ctx, queue, id) {
-			return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "use " + a.queueFlag(queue) + " for the workflow run with this ID"}
+			fix := "use " + a.describeQueueFlag(queue) + " for the workflow run with this ID"
+			return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", fix}
 		}
 	}
-	return notFoundError(noun, id, a.withQueue("list"))
+	return notFoundError(noun, id, a.queueCommand("list"))
 }
 
 func (a *app) queueHasRun(ctx context.Context, queue, id string) bool {

@@ -106,7 +106,7 @@ func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	s.queueVariable = "slow"
 	s.requireRun(t, "show -flow r", exitOK, "WAITING")
 	s.requireRun(t, "cancel r", exitDryRun)
-	s.requireRun(t, "show -queue= absent", exitNotFound, "`mongostore list -queue ''`")
+	s.requireRun(t, "show -queue= absent", exitNotFound, "`MONGOSTORE_QUEUE= mongostore list -flow`")
 	require.NotContains(t, s.requireRun(t, "show -json o-1", exitOK).out, "checkpoints", "the variable alone selects no queue")
 }
 

@@ -34,7 +34,7 @@ func awkwardIDs(t *testing.T) []string {
 	t.Helper()
 	ids := []string{
 		`a\'; echo SECOND; #`, "b'; echo SECOND; #\t", "=ls", "%self", "a==ls", "~", `a\`, `a\\b`, `a\b`, "a\n", "\n\n", "a\x00b", "-\t", "\t1",
-		"`; echo SECOND; #", "$(echo SECOND)", "(echo SECOND)", "{a,b}", "日本", "a\u202eb", "\uf600", "%s\t",
+		"`; echo SECOND; #", "$(echo SECOND)", "(echo SECOND)", "{a,b}", "日本", "a\u202eb", "\uf600", "%s\t", "$'a'",
 	}
 	random := rand.New(rand.NewPCG(mongotest.SeedOr(t, 1), 0))
 	parts := append(strings.Split("''\\\\\"`$(){}[]*?!#~=%^&|;:,@+- \t\n\r\x00\x1b\x7f07né\u00a0\u202e😀", ""), "; echo SECOND; ")
@@ -89,9 +89,8 @@ func TestSuggestedCommandIsInertWithItsBackquotes(t *testing.T) {
 
 func TestPrintedIDsAreReadFromStdin(t *testing.T) {
 	t.Parallel()
-	printed := map[string]string{ // by earlier releases
-		`'a\'\''; echo SECOND; #'`: `a\'; echo SECOND; #`, `$'b\'; #\t'`: "b'; #\t", "=ls": "=ls", `'a\\b\'`: `a\\b\`, "'`a`'": "`a`",
-		`$'a\xe2\x80\xaeb\n'`: "a\u202eb\n",
+	printed := map[string]string{ // users may also write these forms, which Quote avoids
+		`'a\'\''; echo SECOND; #'`: `a\'; echo SECOND; #`, "=ls": "=ls", `'a\\b\'`: `a\\b\`, "'`a`'": "`a`", `$'a\t'`: `$'a\t'`,
 	}
 	for _, id := range awkwardIDs(t) {
 		printed[shellword.Quote(id)] = id

@@ -259,7 +259,7 @@ func TestShowNamesBlockedDescendants(t *testing.T) {
 	require.NotContains(t, s.requireRun(t, "show -json root", exitOK).out, "descendants")
 	s.failing(t, "slow", "root", "timeout")
 	s.requireRun(t, "show root", exitOK, "why         child slow is failing: timeout\n", "mongostore retry slow\n")
-	s.requireRun(t, "show root -prefix= -db "+s.db.Name(), exitOK, "mongostore retry -db "+s.db.Name()+" -prefix '' slow\n")
+	s.requireRun(t, "show root -prefix= -db "+s.db.Name(), exitOK, "mongostore retry -db "+s.db.Name()+" slow\n")
 	entry := s.dead(t, "leaf", "middle", "declined"+unprintable)
 	s.requireChange(t, "pause middle", 1)
 	s.requireOutputs(t, []outputCase{{

@@ -152,7 +152,8 @@ func (x *executionBackend) repairAll(ctx context.Context) error {
 		}
 	}
 	if damaged := len(reported); damaged > 0 {
-		return &exitError{exitProblemFound, pluralize(damaged, c.singularNoun+" is", c.pluralNoun+" are") + " damaged in other fields", "use `mongostore " + a.withQueue("repair") + " ID` for each"}
+		problem := pluralize(damaged, c.singularNoun+" is", c.pluralNoun+" are") + " damaged in other fields"
+		return &exitError{exitProblemFound, problem, "use `" + a.queueCommand("repair") + " ID` for each"}
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func (a *app) pauseRestoredRuns(ctx context.Context, stores []restoredStore) err
 		a.logf("some runs are not paused, so start no process until this command has succeeded")
 		return err
 	}
-	a.logf("paused %s; after your checks, use `mongostore after-restore -resume%s`", count, a.givenFlags("db", "prefix"))
+	a.logf("paused %s; after your checks, use `%s`", count, a.databaseCommand("after-restore -resume"))
 	return a.printRunsToCheck(ctx, runs)
 }
 

@@ -29,7 +29,8 @@ func retryCommand(flags *flag.FlagSet) commandFunc {
 	return func(ctx context.Context, a *app, ids []string) error {
 		switch {
 		case (len(ids) > 0) == (*cause != "" || *all):
-			return usageErrorf("retry requires exactly one of: IDs, or a selection such as -cause TEXT or -all; run `mongostore %s` to list failing work", a.withStore("stuck"))
+			return usageErrorf("retry requires exactly one of: IDs, or a selection such as -cause TEXT or -all; "+
+				"run `%s` to list failing work", a.storeCommand("stuck"))
 		case len(ids) == 0:
 			return a.retryByCause(ctx, *cause)
 		case a.useOutbox:
@@ -75,14 +76,14 @@ func (a *app) retryByCause(ctx context.Context, cause string) error {
 		}
 	}
 	if cause != "" && len(set.changes)+paused+dead+active+interrupted == 0 {
-		return &exitError{exitNotFound, "no failing work matches", "run `mongostore " + a.withStore("stuck -causes") + "` to list the causes"}
+		return &exitError{exitNotFound, "no failing work matches", "run `" + a.storeCommand("stuck -causes") + "` to list the causes"}
 	}
 	singular, plural := a.itemNouns()
 	if paused > 0 {
-		a.logf("skipping %s: see `mongostore %s`", pluralize(paused, "paused "+singular, "paused "+plural), a.withQueue("list -paused"))
+		a.logf("skipping %s: see `%s`", pluralize(paused, "paused "+singular, "paused "+plural), a.queueCommand("list -paused"))
 	}
 	if dead > 0 {
-		a.logf("skipping %s: see `mongostore %s`", pluralize(dead, "dead-lettered run", "dead-lettered runs"), a.withQueue("dead"))
+		a.logf("skipping %s: see `%s`", pluralize(dead, "dead-lettered run", "dead-lettered runs"), a.queueCommand("dead"))
 	}
 	if active > 0 {
 		a.logf("skipping %s already due or in progress", pluralize(active, singular+" that is", plural+" that are"))

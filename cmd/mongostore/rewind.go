@@ -49,7 +49,7 @@ var resolveCmd = subcommand{
 }
 
 func resolveCommand(flags *flag.FlagSet) commandFunc {
-	failure := flags.String("error", "", "make the step fail with `TEXT`") // checkEmptyFilters rejects an empty value
+	failure := flags.String("error", "", "make the step fail with `TEXT`") // rejectBlankFlags rejects an empty value
 	code := flags.String("code", "", "make the step fail with the flow.Code `CODE`")
 	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) (err error) {

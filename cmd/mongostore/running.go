@@ -45,7 +45,7 @@ func (a *app) printInProgress(ctx context.Context, store backend, limit int) err
 	emptyMessage := "nothing is in progress"
 	if !complete {
 		emptyMessage = "found nothing in progress"
-		defer a.logf("the list may be incomplete, because only a part of the pending work was read; `mongostore %s` has the total", a.withStore("stats"))
+		defer a.logf("the list may be incomplete, because only a part of the pending work was read; `%s` has the total", a.storeCommand("stats"))
 	}
 	return printItems(a, limit, emptyMessage, withoutErrors(all), func(e pendingOrDeadEntry) { e.print(a) })
 }

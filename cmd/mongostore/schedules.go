@@ -250,5 +250,5 @@ func (x *executionBackend) findSchedule(ctx context.Context, name string) (sched
 	if runs, _ := x.runQueries().Find(ctx, []string{runformat.CronPrefix + name}); len(runs) > 0 {
 		problem = "schedule " + shellQuoteID(name) + " is one of cron.Register, so only the application can set it again"
 	}
-	return scheduleRow{}, &exitError{exitNotFound, problem, "run `mongostore " + x.app.withQueue("schedules") + "` to list the schedules"}
+	return scheduleRow{}, &exitError{exitNotFound, problem, "run `" + x.app.queueCommand("schedules") + "` to list the schedules"}
 }

@@ -249,7 +249,7 @@ func (a *app) showEvent(ctx context.Context, id string) error {
 		return err
 	}
 	if len(found) == 0 {
-		return notFoundError("event or delivery", id, "list -outbox")
+		return notFoundError("event or delivery", id, a.outboxCommand("list"))
 	}
 	p := newEventDetails(found)
 	if a.jsonOutput {

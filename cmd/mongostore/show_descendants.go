@@ -102,6 +102,6 @@ func (d executionDetails) printBlockedDescendants(a *app) {
 		}
 	}
 	if d.MoreDescendants {
-		a.printf("\nnot all descendants were checked; see mongostore %s and mongostore %s\n", a.withQueue("dead"), a.withQueue("stuck"))
+		a.printf("\nnot all descendants were checked; see %s and %s\n", a.queueCommand("dead"), a.queueCommand("stuck"))
 	}
 }

@@ -49,8 +49,8 @@ func statsCommand(flags *flag.FlagSet) commandFunc {
 func (s storeStats) print(a *app) {
 	for _, c := range s.counts {
 		a.printf("%9d  %s\n", c.value, c.description)
-		if c.suggestedCommandArgs != "" && c.value > 0 {
-			a.printf("%9s    see mongostore %s\n", "", c.suggestedCommandArgs)
+		if c.suggestedCommand != "" && c.value > 0 {
+			a.printf("%9s    see %s\n", "", c.suggestedCommand)
 		}
 	}
 	if now := a.now(); s.oldestDueAt.After(now) {

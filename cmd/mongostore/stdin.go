@@ -175,8 +175,6 @@ func parseIDLine(line string) (id string, ok bool) {
 	case strings.HasPrefix(line, `"`):
 		err := json.Unmarshal([]byte(line), &id)
 		return id, err == nil && id != ""
-	case strings.HasPrefix(line, "$'"): // the quoting that earlier releases print
-		return unescapeSingleQuoted(line[2:])
 	case singleQuotedPattern.MatchString(line):
 		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2
 	}

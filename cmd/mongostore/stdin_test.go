@@ -55,7 +55,7 @@ func TestParseIDs(t *testing.T) {
 
 	for text, want := range map[string]string{
 		"a\n\n\xff": "line 3 of standard input is not text", encodeUTF16(binary.LittleEndian, "a\n"): "is not text", "\xff\xfea": "middle of a UTF-16",
-		"'a b'  for mailer": "not one quoted ID", "$'a": "not one quoted ID", "$'a' b'": "not one quoted ID", `"a`: "not one quoted ID", "''": "not one quoted ID",
+		"'a b'  for mailer": "not one quoted ID", `"a`: "not one quoted ID", "''": "not one quoted ID",
 		strings.Repeat("a\n", maxStdinIDs+1): "at most 1000000 IDs",
 	} {
 		_, err := parseIDs([]byte(text))
@@ -120,7 +120,7 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 	s.requireRun(t, "dead -cause gateway", exitOK, "-cause is case-sensitive, and must be a part of the error (did you mean Gateway?)")
 	s.requireRun(t, "requeue -cause “Timeout” -yes", exitNotFound, "did you mean Timeout?", "typographic quotes")
 	s.requireRun(t, "dead -execution it", exitOK, "no execution has the ID it\n")
-	s.requireRun(t, "requeue -all -execution=", exitDryRun, "-execution is empty, so it is ignored")
+	s.requireRun(t, "requeue -all -execution=", exitUsage, "-execution must not be empty")
 
 	s.stdin = s.run(t, "dead", "-ids").out
 	s.requireRun(t, "requeue -yes -- -", exitNotFound, "dead letter - not found")

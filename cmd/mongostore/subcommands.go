@@ -68,8 +68,6 @@ type subcommand struct {
 	needsNoServer bool // it never connects
 
 	opensBothStores       bool // it uses both -prefix and -outbox-prefix, so neither causes a warning
-	allowsEmptyFilters    bool // an empty filter is only a warning, because earlier releases accept it
-	allowsEmptyDB         bool // an empty -db is valid despite changesData, because earlier releases accept it
 	causeSelectsStuck     bool // the hint for a misspelled -cause searches stuck entries instead of dead letters
 	triesQueuesIfNotFound bool // if its store or ID does not exist, it is repeated on each queue to suggest -flow or -queue
 	triesQueuesIfEmpty    bool // likewise if its listing is empty

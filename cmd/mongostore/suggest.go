@@ -19,7 +19,7 @@ func (a *app) missingCollectionError(ctx context.Context, name string) error {
 	} else if a.useFlow {
 		fix = "check -db, -prefix and -queue"
 	}
-	fix += ", or create the store with `mongostore " + a.withStore("setup") + "`"
+	fix += ", or create the store with `" + a.storeCommand("setup") + "`"
 	if len(places) > 0 {
 		fix = "try " + strings.Join(places, ", or ")
 	}
@@ -61,19 +61,28 @@ func (a *app) suggestStoreFlags(ctx context.Context) (flags []string) {
 // flagsForCollection returns the flags that select the store with the named main collection, each after a space. The slice all has the
 // collection names that suggestStoreFlags found in the same database. ok is false if the collection should not be suggested.
 func (a *app) flagsForCollection(name string, all []string) (flags string, ok bool) {
-	prefixFlag := func(flag, prefix, defaultPrefix, currentPrefix string) string {
-		if prefix == defaultPrefix && currentPrefix == defaultPrefix {
-			return ""
-		}
-		return " " + flag + " " + shellQuoteID(prefix)
-	}
 	if a.useOutbox {
-		return prefixFlag("-outbox-prefix", strings.TrimSuffix(name, "deliveries"), "outbox_", a.outboxPrefix), true
+		prefix := strings.TrimSuffix(name, "deliveries")
+		if prefix == "outbox_" && a.outboxPrefix == prefix {
+			return "", true
+		}
+		return " -outbox-prefix " + shellQuoteID(prefix), prefix != "" // an outbox always has a prefix
 	}
 	prefix, ok := strings.CutSuffix(name, "executions")
 	checkpoints := prefix + "checkpoints"
 	if configPrefix, queue, isQueue := parseCheckpointsName(checkpoints); isQueue && slices.Contains(all, checkpoints) {
-		return prefixFlag("-prefix", configPrefix, "", a.configPrefix) + " " + a.queueFlag(queue), ok
+		return a.withPrefixFlag(configPrefix, " "+a.describeQueueFlag(queue)), ok
 	}
-	return prefixFlag("-prefix", prefix, "", a.configPrefix), ok && !a.useFlow && !isLimitsPrefix(prefix)
+	return a.withPrefixFlag(prefix, ""), ok && !a.useFlow && !isLimitsPrefix(prefix)
+}
+
+// withPrefixFlag adds to flags the advice that selects a Config.Prefix.
+func (a *app) withPrefixFlag(prefix, flags string) string {
+	switch {
+	case prefix != "":
+		return " -prefix " + shellQuoteID(prefix) + flags
+	case a.configPrefix != "":
+		return flags + " without -prefix or MONGOSTORE_PREFIX"
+	}
+	return flags
 }

@@ -28,7 +28,7 @@ func traceCommand(*flag.FlagSet) commandFunc {
 			return usageErrorf("trace cannot be used with -outbox; to inspect an event, use `mongostore show -outbox`")
 		}
 		if a.useFlow {
-			return usageErrorf("trace cannot be used with runs; to see a run's checkpoints, use `mongostore %s`", a.withQueue("show"))
+			return usageErrorf("trace cannot be used with runs; to see a run's checkpoints, use `%s`", a.queueCommand("show"))
 		}
 		x, err := a.openExecutions(ctx)
 		if err != nil {
