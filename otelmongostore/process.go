@@ -103,7 +103,8 @@ func (p *handlerCallRecorder) startSpan(ctx context.Context, call handlerCallInf
 		trace.WithSpanKind(trace.SpanKindConsumer),
 		trace.WithAttributes(attrs...),
 		trace.WithAttributes(
-			semconv.MessagingSystemNameKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation), semconv.MessagingOperationTypeProcess,
+			semconv.MessagingSystemNameKey.String(messagingSystem), semconv.MessagingOperationName(messagingOperation),
+			semconv.MessagingOperationTypeProcess,
 			semconv.MessagingMessageID(texts.Truncate(call.messageID)), attribute.Int("messaging.mongostore.attempt", call.attempt),
 		),
 	}
