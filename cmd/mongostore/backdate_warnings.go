@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-const seeRestoredRuns = "see docs/runbook.md#comparing-restored-runs-with-your-services"
+const seeRestoredRuns = "see docs/backups.md#comparing-restored-runs-with-your-services"
 
 // warnOfCancellation warns if the run may undo its actions despite a backdated signal with this name.
 func (a *app) warnOfCancellation(run *runformat.State, name string) {

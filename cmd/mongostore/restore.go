@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore"
 )
 
-const restoreProcedure = "docs/runbook.md#restoring-a-backup"
+const restoreProcedure = "docs/backups.md#restoring-a-backup"
 
 // restoredStore is the execution store or the store of a queue.
 type restoredStore struct {
@@ -28,7 +28,7 @@ var afterRestoreCmd = subcommand{
 	summary:     "keep a restored database from reusing entry IDs or repeating effects",
 	help: `  Run it before any process of the application starts. It covers the execution
   store and every workflow queue with the selected -prefix.
-  With workflows, add -pause, and follow docs/runbook.md#restoring-a-backup.
+  With workflows, add -pause, and follow docs/backups.md#restoring-a-backup.
 `,
 }
 

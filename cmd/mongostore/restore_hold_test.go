@@ -15,7 +15,7 @@ func TestPauseHoldsARestoredRunBackFromTheOthers(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newRestoredShop(t)
 	s.requireRun(t, "after-restore -pause -yes", exitOK)
-	require.Contains(t, s.run(t, "doctor", "-flow").out, "docs/runbook.md#restoring-a-backup")
+	require.Contains(t, s.run(t, "doctor", "-flow").out, "docs/backups.md#restoring-a-backup")
 	s.requireRun(t, "pause -flow late -yes", exitOK, "1 of 1 run")
 	s.requireRun(t, "pause -flow late -yes", exitOK, "already paused")
 	s.requireRun(t, "after-restore -resume -yes", exitOK, "2 of 2 runs")
