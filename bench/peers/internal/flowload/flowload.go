@@ -1,5 +1,5 @@
 // Package flowload runs the comparison's workflows on package flow. scripts/build-bench compiles a copy of it against
-// BENCH_BASE, so it may use only the public API of release 5.
+// BENCH_BASE, so it may use only the public API that both revisions have.
 package flowload
 
 import (
@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"reflect"
 	"strconv"
 	"sync"
 	"time"
@@ -59,10 +58,8 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	return w, w.engine.Setup(ctx)
 }
 
-func engineOptions(settings jobs.FlowSettings) (opts flow.Options) {
-	if strict := reflect.ValueOf(&opts).Elem().FieldByName("Strict"); strict.IsValid() { // release 5 lacks the field
-		strict.SetBool(settings.IsStrict)
-	}
+func engineOptions(settings jobs.FlowSettings) flow.Options {
+	opts := flow.Options{Strict: settings.IsStrict}
 	if settings.LimitedStep != nil {
 		opts.Limits = map[string]flow.Limit{limitName: {Total: flow.Quota{Concurrency: jobs.LimitedConcurrency}}}
 	}
