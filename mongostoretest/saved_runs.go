@@ -18,8 +18,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// runsFileFormat is the version of the file that SaveRuns writes. Raise it only for a change that earlier releases would misread. Adding a
-// JSON member is no such change, because they ignore unknown members.
+// runsFileFormat is the version of the file that SaveRuns writes. Raise it only for a change that a reader of the current format
+// would misread. Adding a JSON member is no such change, because unknown members are ignored.
 const runsFileFormat = 1
 
 type runsFile[Run any] struct {
@@ -111,7 +111,7 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 	}
 }
 
-// isRunOfUser reports whether a saved run is not the own run of an editable schedule, which release 6 has saved too.
+// isRunOfUser reports whether a saved run is not the own run of an editable schedule, which older files contain.
 func isRunOfUser(text json.RawMessage) bool {
 	var run struct {
 		Snapshot struct {

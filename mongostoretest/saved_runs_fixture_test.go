@@ -19,7 +19,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// The release that introduced format 1 wrote these files. Never write them again: later releases must read them as they are.
+// These files have format 1. Never write them again, because they prove that CheckRuns reads the files that users have saved.
 const (
 	orderRunsPath  = "testdata/order-runs.json"
 	variedRunsPath = "testdata/varied-runs.json" // the runs of startVariedRuns

@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// Release 6 wrote this file, with the own run of the schedule "acme", and then the run that the schedule had started.
+// Like other older files, this one has the own run of the schedule "acme", and then the run that the schedule had started.
 const scheduleRunsPath = "testdata/schedule-runs.json"
 
 func registerHourlyOrders(e *flow.Engine, step string) *cron.Schedules {

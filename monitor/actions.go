@@ -25,8 +25,8 @@ type formAction struct {
 // performFunc returns a summary such as "requeued 3", from which the next page builds its notice.
 type performFunc func(m *monitor, r *pageRequest, selected []string) (done string, err error)
 
-// formActions maps the form field "do" to its action. Keep the keys and summaries stable. Otherwise a button on a page that an earlier
-// release rendered would fail after a deploy, or its action would show no notice.
+// formActions maps the form field "do" to its action. Keep the keys and summaries stable. Otherwise a button on a page that was
+// loaded before a deploy would fail, or its action would show no notice.
 var formActions = map[string]formAction{
 	"requeue":   {(*monitor).requireExecutionStoreReady, (*monitor).requeueEntries, nil},
 	"give up":   {(*monitor).requireExecutionStoreReady, (*monitor).deadLetterEntries, nil},
@@ -182,8 +182,8 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 }
 
 // parseActionForm returns the name of a form's action, and the rows to act on. A button for the ticked rows sends its action in the field
-// "do". A button for all rows sends it in the field "all" instead, because a button can submit only one field. Pages of earlier releases
-// send both fields.
+// "do". A button for all rows sends it in the field "all" instead, because a button can submit only one field. If a form has both
+// fields, "do" names the action.
 func parseActionForm(form url.Values) (name string, selected []string) {
 	if form.Has("all") {
 		return cmp.Or(form.Get("do"), form.Get("all")), form["shown"]

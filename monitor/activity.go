@@ -24,7 +24,7 @@ type leasedRow struct {
 	ID, Definition string
 	Entry          *entryView // nil if the entry was removed while its handler runs
 	Attempt        int
-	Since          timeView // unset if a relay of an earlier release holds the lease
+	Since          timeView // unset if the time of the claim is not recorded
 	IsPaused       bool
 	Steps          string // the names of a run's steps that are known to be in progress, escaped
 }

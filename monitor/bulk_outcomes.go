@@ -11,7 +11,7 @@ import (
 )
 
 // runOutcome is the result of an action on one of many runs. Add new constants just before runOutcomeCount, and never reorder them. A URL
-// lists the count of each outcome by its position (see summary), so a URL from another release would otherwise report wrong outcomes.
+// lists the count of each outcome by its position (see summary), so a URL from before a deploy would otherwise report wrong outcomes.
 type runOutcome int
 
 const (

@@ -47,7 +47,7 @@ func (m *monitor) newEntryView(r *pageRequest, e mongostore.Entry) entryView {
 }
 
 // entryIdentityInForm identifies an event, child spawn or timer in an HTML form. It is sent as base64 JSON, because
-// browsers would alter line breaks in a plain ID. The field names must stay stable across releases.
+// browsers would alter line breaks in a plain ID. Keep the field names stable, because a page may be loaded before a deploy.
 type entryIdentityInForm struct {
 	Kind, ID, Path string
 	Seq            int64

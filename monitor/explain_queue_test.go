@@ -127,7 +127,7 @@ func newStoredRun(i int, now time.Time) bson.M {
 	case 4:
 		doc["status"], doc["finished_at"] = "FAILED", seconds
 	case 5:
-		return doc // of an earlier release
+		return doc // an older run, which lacks the field "run"
 	case 6:
 		doc["_id"] = runformat.ScheduledRunID("nightly", now.Add(-time.Duration(i)*time.Minute).UTC())
 		fallthrough

@@ -170,7 +170,7 @@ func TestFailingRunsAreShownWithoutTheirIndexes(t *testing.T) {
 	t.Parallel()
 	client, database := mongotest.ReplicaSet(t).Database(t)
 	runs := monitortest.OpenRuns(t, client, database, nil)
-	require.NoError(t, runs.Engine.Store().Setup(t.Context())) // as an earlier release did
+	require.NoError(t, runs.Engine.Store().Setup(t.Context())) // unlike Engine.Setup, it omits the indexes of runs
 	pages := monitor.New(nil, monitor.Options{Engines: []*flow.Engine{runs.Engine}})
 	requireText(t, pages, "/", "Not everything could be checked Default queue Indexes of runs are missing", "partly checked")
 	runs.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })

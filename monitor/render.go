@@ -118,8 +118,8 @@ func serveAsset(w http.ResponseWriter, r *pageRequest) {
 		return
 	}
 	setResponseHeaders(w, assetContentTypes[name])
-	// The parameter "is" holds the content hash. If it differs, the page came from another release, for example during a rolling deploy. The
-	// browser must then not cache this release's file under that URL.
+	// The parameter "is" holds the content hash. If it differs, the page came from another build, for example during a rolling deploy. The
+	// browser must then not cache this build's file under that URL.
 	if r.query.Get("is") == assetHash(name) {
 		w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	}

@@ -138,8 +138,8 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 }
 
 // The Stuck page of a queue lists failing runs and then stuck entries, so its cursor says which list it belongs to. A cursor without a
-// prefix is the store's own cursor among the entries, as in earlier releases. The prefixes cannot be confused with a store's cursor, which
-// never contains a dot.
+// prefix is the store's own cursor among the entries. The prefixes cannot be confused with a store's cursor, which never contains
+// a dot.
 const (
 	failingRunsCursorPrefix = "runs."
 	firstStuckEntryCursor   = "entries."

@@ -138,7 +138,7 @@ func checkSchedules(ctx context.Context, x *checkup) error {
 }
 
 // noteMissingRunIndexes adds a note if the indexes for monitoring runs are missing. That does not count as a problem, because runs execute
-// without those indexes, and earlier releases do not create them.
+// without those indexes.
 func (x *checkup) noteMissingRunIndexes(ctx context.Context) error {
 	runs, err := x.newExecutionBackend(ctx)
 	if err != nil {

@@ -131,7 +131,7 @@ func (a *app) holdsRuns(ctx context.Context, collection string, ifEmpty bool) (b
 	case err != nil:
 		return false, err
 	}
-	var snapshot struct{ Generation bson.ObjectID } // runs of earlier releases lack run.kind, so also recognize a run by its Generation
+	var snapshot struct{ Generation bson.ObjectID } // run.kind is absent in older runs, so also recognize a run by its Generation
 	isValid := json.Unmarshal([]byte(rawbson.String(doc.Lookup("data"))), &snapshot) == nil
 	return !rawbson.IsMissing(doc.Lookup("run", "kind")) || isValid && !snapshot.Generation.IsZero(), nil
 }

@@ -124,7 +124,7 @@ func TestLaterPauseIsNotTakenForThatOfARestore(t *testing.T) {
 	require.NoError(t, s.coll("flow_executions").FindOne(t.Context(), bson.M{"_id": "late"}).Decode(&stored))
 	require.NotNil(t, stored["restored_at"])
 	s.requireRun(t, "resume -flow late recent -yes", exitOK)
-	s.overwrite(t, "flow_executions", "late", "restored_at", stored["restored_at"]) // the Resume of an earlier release leaves it behind
+	s.overwrite(t, "flow_executions", "late", "restored_at", stored["restored_at"]) // a resumed run may still have the field
 	require.False(t, s.summaryOf(t, "late").PausedAfterRestore)
 
 	s.requireRun(t, "pause -flow late recent -yes", exitOK)

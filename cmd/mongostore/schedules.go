@@ -155,7 +155,7 @@ func schedulesCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		// Apply the default limit only to editable schedules, because earlier releases print all the others.
+		// Apply the default limit only to editable schedules, because only their number is unbounded.
 		if _, given := a.line.given["limit"]; !given && !a.line.isSet("ids") && !a.jsonOutput {
 			*limit = len(fixed) + defaultRowLimit
 		}

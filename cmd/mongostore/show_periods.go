@@ -82,8 +82,7 @@ func (d *runDetails) printPeriod(a *app, id string) {
 		}
 	}
 	if d.MissingCheckpoints > 0 {
-		a.printf("\nincomplete: %s been deleted, for example by an engine of an earlier release\n",
-			pluralize(d.MissingCheckpoints, "checkpoint has", "checkpoints have"))
+		a.printf("\nincomplete: %s been deleted\n", pluralize(d.MissingCheckpoints, "checkpoint has", "checkpoints have"))
 	}
 	d.printInput(a)
 	d.printEffects(a)
@@ -93,7 +92,7 @@ func (d *runDetails) printPeriod(a *app, id string) {
 func (d *runDetails) printInput(a *app) {
 	switch {
 	case d.MissingInput:
-		a.printf("\nthe input was not kept, for example because an earlier release ended the period\n")
+		a.printf("\nthe input was not kept\n")
 	case d.Input == nil:
 		a.printf("\nthe input is not shown, because it cannot be decoded without the application's codec\n")
 	default:

@@ -126,7 +126,7 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 	if a.useFlow {
 		minWidth = 5 // makes space for RETRYING in 80 columns
 	}
-	var head, line strings.Builder
+	var head, line strings.Builder // scripts depend on the order of the columns
 	addColumn := func(name string, minWidth int, value any) {
 		fmt.Fprintf(&head, "  %*s", minWidth, strings.ToUpper(name))
 		fmt.Fprintf(&line, "  %*v", max(minWidth, len(name)), value)
@@ -142,7 +142,7 @@ func (a *app) printStatsLine(s storeStats, lineIndex int) error {
 	}
 	addColumn("oldest", 7, strings.ReplaceAll(oldest, " ", "")) // scripts split the line at spaces
 	if !a.useOutbox {
-		addColumn("paused", 0, s.countByName("paused")) // last, so that the other columns stay where scripts expect them
+		addColumn("paused", 0, s.countByName("paused"))
 	}
 	if lineIndex%headerInterval == 0 {
 		a.printf("%-8s%s\n", "TIME", head.String())

@@ -70,7 +70,7 @@ func TestQueueWhoseWorkerNeverStartedIsFound(t *testing.T) {
 	require.NotRegexp(t, "queue=(plain|empty)|Nothing is stuck", s.startMonitor(t).requireText("", "queue=mail"))
 	s.requireRun(t, "after-restore", exitDryRun, "flow_mail_counters")
 
-	_, err = s.coll("flow_mail_executions").UpdateByID(t.Context(), "a", bson.M{"$unset": bson.M{"run": ""}}) // as in earlier releases
+	_, err = s.coll("flow_mail_executions").UpdateByID(t.Context(), "a", bson.M{"$unset": bson.M{"run": ""}}) // absent in older runs
 	require.NoError(t, err)
 	s.requireRun(t, "show a", exitNotFound, "use -queue mail")
 }
