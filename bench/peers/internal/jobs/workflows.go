@@ -67,7 +67,7 @@ type Step = func(context.Context) (Payload, error)
 
 // FlowSettings are the differences of a Flow from the default settings.
 type FlowSettings struct {
-	IsStrict    bool // ignored by a revision without Options.Strict
+	IsStrict    bool
 	IsPipelined bool // the five steps have MayRepeatAfterCrash
 	LimitedStep Step // the step of the LimitedQueue; without it, the engine has no limit
 }
