@@ -56,6 +56,7 @@ type Bus struct {
 	minIdlePollInterval time.Duration // minimum wait after a poll that finds nothing; tests raise it to disable polling
 
 	pollRequests           chan struct{} // a send makes the poll loop run immediately
+	subscriptionIdled      chan struct{} // a send shortens the poll interval; see takeOverPolling
 	deliveryOutcomeBatcher runner.Batcher[queuedFinishRequest]
 	// suspectedPoisonMessages holds the deliveries that were running when a process crashed, and so may have caused the crash.
 	// All handlers share the list, because a crash interrupts them all.
@@ -84,7 +85,8 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 	}
 	b := &Bus{
 		store: store, cfg: cfg, rateLimitedLog: texts.RateLimited(store.cfg.Logger),
-		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{}, pollRequests: make(chan struct{}, 1),
+		subsByHandlerID: map[string]*subscription{}, handlerIDsByEventType: map[string][]string{},
+		pollRequests: make(chan struct{}, 1), subscriptionIdled: make(chan struct{}, 1),
 	}
 	b.deliveryOutcomeBatcher.Send = b.sendFinishBatch
 	b.deliveryOutcomeBatcher.MaxBatch = maxFinishBatchSize

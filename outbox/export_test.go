@@ -73,3 +73,6 @@ func (s *Store) SkipRepairs() { s.wallClock = func() time.Time { return time.Tim
 func (s *Store) FindDueHandlers(ctx context.Context, handlers []string, lookahead time.Duration) ([]string, time.Time, error) {
 	return s.findDueHandlers(ctx, s.newPoller(false), handlers, lookahead)
 }
+
+// PollNow makes a running bus poll, as a notification does.
+func (b *Bus) PollNow() { b.schedulePoll(0) }

@@ -171,9 +171,8 @@ func (b *Bus) subscribe(sub *subscription, typ string) error {
 	sub.retryPolicy = runner.NewRetryPolicy(sub.opts.MaxAttempts, sub.opts.GiveUpAfter, sub.opts.Backoff)
 	sub.runner = runner.New[*Delivery](sub, runner.Config{
 		Workers: sub.opts.Concurrency, StuckAfter: sub.opts.StuckAfter, Now: b.store.now, Suspects: &b.suspectedPoisonMessages,
-		PollEvery: time.Hour, // the bus polls on behalf of all subscriptions
-		IdleDelay: func(_ context.Context, usual time.Duration) time.Duration { return max(usual, b.minIdlePollInterval) },
-		LeaseFor:  b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, ErrLost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
+		PollEvery: subscriptionPollInterval, IdleDelay: b.takeOverPolling,
+		LeaseFor: b.cfg.LeaseFor, StopTimeout: b.cfg.StopTimeout, ErrLost: mongostore.ErrLeaseLost, Logger: b.store.cfg.Logger,
 	})
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
@@ -14,6 +15,9 @@ import (
 const (
 	minPollInterval         = 50 * time.Millisecond // used after a poll finds due deliveries; the interval doubles while idle
 	maxNotificationLeadTime = time.Minute           // other processes are not notified of deliveries due further ahead; polling finds them
+
+	// subscriptionPollInterval is long, because the bus polls on behalf of all subscriptions.
+	subscriptionPollInterval = time.Hour
 )
 
 // runPollLoop checks for due deliveries until ctx is done, with one query however many handlers there are.
@@ -24,8 +28,15 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	interval := minPollInterval
 	delay := minPollInterval
 	var backoff mongox.Backoff
-	for b.waitForPoll(ctx, delay) {
-		b.store.repairStalledKeyQueuesIfDue(ctx)
+	var repairs sync.WaitGroup
+	defer repairs.Wait()
+	for {
+		if b.waitForPoll(ctx, delay) {
+			interval = minPollInterval
+		}
+		if ctx.Err() != nil {
+			return
+		}
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
 		p := b.store.newPoller(false)
 		due, next, err := b.store.findDueHandlers(ctx, p, handlers, interval)
@@ -36,6 +47,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 			b.rateLimitedLog.Warn("outbox: a shard did not answer in time; delivering the work on the other shards", "collection", b.store.deliveries.Name())
 		}
 		delay = backoff.Delay(err, max(next.Sub(b.store.now()), time.Millisecond))
+		repairs.Go(func() { b.store.repairStalledKeyQueuesIfDue(ctx) }) // a slow repair must not delay the next poll
 		b.store.wakeLocalHandlers(setOf(due), false)
 		if len(due) > 0 {
 			interval = min(minPollInterval, b.cfg.PollEvery)
@@ -44,17 +56,32 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	}
 }
 
-// waitForPoll waits for d or until a poll is requested. It returns false if ctx is done.
-func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-b.pollRequests:
-	case <-t.C:
+// takeOverPolling is called when a subscription's own poll has found nothing, and returns the time until its next one. More deliveries are
+// likely soon after recent ones, so the bus polls frequently again. That costs the same for any number of subscriptions.
+func (b *Bus) takeOverPolling(context.Context, time.Duration) time.Duration {
+	wait.TrySend(b.subscriptionIdled, struct{}{})
+	return subscriptionPollInterval
+}
+
+// waitForPoll waits for d, or until a poll is requested or ctx is done. If a subscription becomes idle meanwhile, it shortens the wait and
+// returns true.
+func (b *Bus) waitForPoll(ctx context.Context, d time.Duration) (hasSubscriptionIdled bool) {
+	planned := time.After(d)
+	var soon <-chan time.Time
+	for {
+		select {
+		case <-b.subscriptionIdled:
+			if soon == nil {
+				soon = time.After(max(2*minPollInterval, b.minIdlePollInterval))
+			}
+			continue
+		case <-ctx.Done():
+		case <-b.pollRequests:
+		case <-planned:
+		case <-soon:
+		}
+		return soon != nil
 	}
-	return ctx.Err() == nil
 }
 
 // schedulePoll requests a poll at the given Unix time in seconds, or in one minute if that is sooner.
