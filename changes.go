@@ -226,14 +226,16 @@ func encodeAsBSON(field string, v any) (bson.Raw, error) {
 
 // addTimersToCommit adds timer operations to a commit. The last operation on each timer path wins.
 func addTimersToCommit(c *document.Contents, ops []TimerOp) error {
+	indexByField := make(map[string]int, len(ops))
 	for i, op := range ops {
 		if err := validateTimerOp(op); err != nil {
 			return prefixErrorFieldWithIndex("Changes.Timers", i, err)
 		}
 		t := document.Timer{Field: encodeTimerPath(op.Path), HarelField: pythonTimerFieldName(op.Path), At: document.Seconds(op.FireAt), Cancel: op.Cancel}
-		if at := slices.IndexFunc(c.Timers, func(have document.Timer) bool { return have.Field == t.Field }); at >= 0 {
+		if at, ok := indexByField[t.Field]; ok {
 			c.Timers[at] = t
 		} else {
+			indexByField[t.Field] = len(c.Timers)
 			c.Timers = append(c.Timers, t)
 		}
 	}
@@ -266,35 +268,47 @@ func addAcksToCommit(c *document.Contents, acks []Entry) error {
 		}
 		c.Acks.Token = cmp.Or(key.leaseToken, c.Acks.Token)
 		c.Acks.Keys = append(c.Acks.Keys, key.Key)
-		if key.Kind == document.Timers {
-			addTimerAck(c, key)
-		} else {
+		if key.Kind != document.Timers {
 			c.Acks.Seqs[key.Kind] = append(c.Acks.Seqs[key.Kind], key.Seq)
 		}
+	}
+	if slices.ContainsFunc(c.Acks.Keys, isTimerKey) {
+		addTimerAcks(c)
 	}
 	return nil
 }
 
-// addTimerAck makes a commit remove a fired timer, unless the commit itself reschedules or cancels the timer.
-func addTimerAck(c *document.Contents, key entryKey) {
-	acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
-	if len(key.Names) > 1 {
-		acked.HarelField = key.Names[1]
-	}
+// addTimerAcks makes a commit remove the fired timers in c.Acks.Keys, except those that the commit itself reschedules or cancels.
+func addTimerAcks(c *document.Contents) {
+	hasOp := make(map[string]bool, len(c.Timers))
 	for _, op := range c.Timers {
-		if op.Field == acked.Field {
-			return
-		}
+		hasOp[op.Field] = true
 	}
-	for i, have := range c.Acks.Timers {
-		if have.Field == acked.Field && have.At == acked.At {
-			c.Acks.Timers[i].Carried = have.Carried || acked.Carried
-			c.Acks.Timers[i].Leased = have.Leased || acked.Leased
-			return
-		}
-		c.Acks.Ambiguous = c.Acks.Ambiguous || have.Field == acked.Field
+	type firing struct {
+		field string
+		at    float64
 	}
-	c.Acks.Timers = append(c.Acks.Timers, acked)
+	indexByFiring := map[firing]int{}
+	isAcked := map[string]bool{}
+	for _, key := range c.Acks.Keys {
+		if key.Kind != document.Timers || hasOp[key.Names[0]] {
+			continue
+		}
+		acked := document.AckedTimer{Field: key.Names[0], At: key.At, Carried: key.Carried, Leased: key.Leased}
+		if len(key.Names) > 1 {
+			acked.HarelField = key.Names[1]
+		}
+		if i, ok := indexByFiring[firing{acked.Field, acked.At}]; ok {
+			have := &c.Acks.Timers[i]
+			have.Carried = have.Carried || acked.Carried
+			have.Leased = have.Leased || acked.Leased
+			continue
+		}
+		c.Acks.Ambiguous = c.Acks.Ambiguous || isAcked[acked.Field]
+		isAcked[acked.Field] = true
+		indexByFiring[firing{acked.Field, acked.At}] = len(c.Acks.Timers)
+		c.Acks.Timers = append(c.Acks.Timers, acked)
+	}
 }
 
 // hashCommitContents hashes a commit's contents, so that the store can tell when a caller retries the same
