@@ -36,10 +36,10 @@ func ReadCarried(entry bson.Raw) string {
 	return text
 }
 
-// readTimerMetadata returns the propagated metadata of the named timer, which fires at the given time. It
+// readTimerMetadata returns the propagated metadata in a timer's value of timers_carried. The timer fires at the given time. It
 // returns "" if there is no metadata, or if the metadata was saved for a different fire time.
-func readTimerMetadata(metadataByTimer bson.RawValue, name string, at float64) string {
-	metadata, found := rawbson.Field(metadataByTimer, name).DocumentOK()
+func readTimerMetadata(value bson.RawValue, at float64) string {
+	metadata, found := value.DocumentOK()
 	if storedAt, ok := ReadSeconds(metadata.Lookup("at")); !found || !ok || storedAt != at {
 		return ""
 	}

@@ -43,7 +43,11 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 		dst = r.appendIdleConditions(dst, c.Now)
 	}
 	if c.needsPipelineUpdate() {
-		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(c.fieldTypeCheckExpr()))
+		expr := c.fieldTypeCheckExpr()
+		if c.changesManyTimers() && len(c.AckedTimers) > 0 {
+			expr = rawbson.MustMarshal(and(expr, c.ackedTimersAreUnchangedExpr()))
+		}
+		dst = bsoncore.AppendDocumentElement(dst, "$expr", bsoncore.Document(expr))
 	}
 	return rawbson.EndDocument(c.appendAckConditions(dst), start)
 }
@@ -53,10 +57,12 @@ func (r *Rules) CommitFilter(c *Commit) bson.Raw {
 // dead-lettered, because the update would leave its dead letter behind.
 func (c *Commit) appendAckConditions(dst []byte) []byte {
 	for _, t := range c.AckedTimers {
-		dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
-			dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-TimeTolerance)
-			return bsoncore.AppendDoubleElement(dst, "$lte", t.At+TimeTolerance)
-		})
+		if !c.changesManyTimers() { // otherwise the filter's $expr checks the times
+			dst = rawbson.AppendDocument(dst, "timers."+t.Field, func(dst []byte) []byte {
+				dst = bsoncore.AppendDoubleElement(dst, "$gte", t.At-TimeTolerance)
+				return bsoncore.AppendDoubleElement(dst, "$lte", t.At+TimeTolerance)
+			})
+		}
 		if t.Leased {
 			dst = rawbson.AppendDocument(dst, ackedTimersField+"."+t.Field, func(dst []byte) []byte {
 				return bsoncore.AppendBooleanElement(dst, "$ne", true)

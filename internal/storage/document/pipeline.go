@@ -22,7 +22,7 @@ func (c *Commit) needsPipelineUpdate() bool {
 	// Two other cases need a value that is computed from the stored document, which only a pipeline can do. With ServerTraceIndex,
 	// that value is the trace step's position. With RemovesDeadLetters, it is whether any dead letters remain, which decides whether
 	// dead_at is removed.
-	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters
+	return trims || c.ServerTraceIndex || pulls || c.RemovesDeadLetters || c.changesManyTimers()
 }
 
 // ReplacesEvents reports whether the commit overwrites the outbox array with its new events, instead of
@@ -49,23 +49,22 @@ func (r *Rules) buildCommitPipeline(c *Commit) bson.A {
 	if c.RemovesDeadLetters {
 		stages = append(stages, op("$set", bson.D{removeDeadLetters(newEntrySet(c.Acks.Keys...).matchesDeadLetterExpr())}), op("$set", removeDeadLetterFieldsIfEmpty))
 	}
-	stages = append(stages, op("$set", r.pipelineSetFields(c)))
-	unset, dollarTimers := r.fieldsToRemoveInPipeline(c)
-	if len(unset) > 0 {
-		stages = append(stages, op("$unset", unset))
-	}
-	if len(dollarTimers) > 0 {
-		stages = append(stages, unsetDollarPrefixedTimersStage(dollarTimers))
+	set := buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })
+	unset := buildDocument(func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })
+	stages = append(stages, op("$set", append(r.pipelineSetFields(c, set), c.editedTimerFields(set, unset)...)))
+	if paths := pathsExceptTimers(unset); len(paths) > 0 {
+		stages = append(stages, op("$unset", paths))
 	}
 	return stages
 }
 
-// pipelineSetFields returns the $set fields of a commit that is sent as a pipeline. Values are wrapped in
+// pipelineSetFields returns the $set fields of a commit that is sent as a pipeline, except for its timers. Values are wrapped in
 // $literal, so that a string such as "$text" is not read as a field path.
-func (r *Rules) pipelineSetFields(c *Commit) bson.D {
+func (r *Rules) pipelineSetFields(c *Commit, operand bson.Raw) bson.D {
 	var set bson.D
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendSetFields(dst, c) })) {
+	for field := range rawbson.Elements(operand) {
 		switch key := field.Key(); {
+		case isTimerPath(key):
 		case key == "outbox", key == "spawns", key == "trace_next" && c.ServerTraceIndex, strings.HasPrefix(key, traceTimesField): // these fields are set after the loop
 		default:
 			set = append(set, e(key, literal(field.Value())))
@@ -114,23 +113,13 @@ func lastElementsExpr(array any, keep int) any {
 	return op("$slice", bson.A{array, -keep})
 }
 
-// fieldsToRemoveInPipeline returns the fields to remove. Timer names that begin with "$", which the Python library
-// harel can write, are returned separately, because $unset rejects them.
-func (r *Rules) fieldsToRemoveInPipeline(c *Commit) (unset, timerNamesWithDollarPrefix []string) {
-	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendUnsetFields(dst, c) })) {
-		if key, found := strings.CutPrefix(field.Key(), "timers.$"); found {
-			timerNamesWithDollarPrefix = append(timerNamesWithDollarPrefix, "$"+key)
-			continue
+func pathsExceptTimers(operand bson.Raw) (paths []string) {
+	for field := range rawbson.Elements(operand) {
+		if !isTimerPath(field.Key()) {
+			paths = append(paths, field.Key())
 		}
-		unset = append(unset, field.Key())
 	}
-	return unset, timerNamesWithDollarPrefix
-}
-
-func unsetDollarPrefixedTimersStage(names []string) bson.D {
-	// A filter keeps the expression flat. One nested operator for each timer would exceed the server's limit on depth.
-	rest := op("$arrayToObject", filterExpr(op("$objectToArray", "$timers"), not(compare("$$this.k", "$in", literal(names)))))
-	return op("$set", op("timers", cond(compare(op("$type", "$timers"), "$eq", "object"), rest, "$timers")))
+	return paths
 }
 
 func buildDocument(fields func([]byte) []byte) bson.Raw {

@@ -209,10 +209,10 @@ func (r *Reader) Timers() []StoredTimer {
 		r.SetDamage("timers", err.Error())
 	}
 	var all []StoredTimer
-	carried := r.Field("timers_carried")
+	carried := valuesByTimerName(r.Field("timers_carried"))
 	for _, e := range elements {
 		if at, ok := r.readTimerTime(e.Key(), e.Value()); ok {
-			all = append(all, StoredTimer{e.Key(), at, readTimerMetadata(carried, e.Key(), at)})
+			all = append(all, StoredTimer{e.Key(), at, readTimerMetadata(carried[e.Key()], at)})
 		}
 	}
 	return all

@@ -25,7 +25,7 @@ func (c *Commit) DiagnosticFields() bson.D {
 	for _, t := range c.Acks.Timers {
 		// Project the whole timers field. Naming each timer in the projection could repeat a name or use a
 		// name that starts with "$", and MongoDB rejects both.
-		if t.HarelField != "" || c.Acks.Ambiguous {
+		if t.HarelField != "" || c.Acks.Ambiguous || c.changesManyTimers() {
 			return append(fields, e("timers", 1))
 		}
 	}
@@ -78,12 +78,16 @@ func (c *Commit) RefreshTraceIndex(doc bson.Raw) {
 // reset since it fired is kept.
 func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 	c.AckedTimers = nil
+	if len(c.Acks.Timers) == 0 {
+		return
+	}
+	stored := valuesByTimerName(doc.Lookup("timers"))
 	for _, t := range c.Acks.Timers {
 		if t.Leased && isAckedTimer(doc, t.Field) {
 			continue
 		}
 		for _, name := range []string{t.Field, t.HarelField} {
-			at, ok := ReadSeconds(rawbson.LookupNested(doc, "timers", name))
+			at, ok := ReadSeconds(stored[name])
 			if name != "" && ok && at >= t.At-TimeTolerance && at <= t.At+TimeTolerance {
 				isOurName := name == t.Field
 				c.AckedTimers = append(c.AckedTimers, AckedTimer{Field: name, At: t.At, Carried: t.Carried && isOurName, Leased: t.Leased && isOurName})

@@ -8,6 +8,20 @@ import (
 
 func isSubdocumentExpr(path string) bson.D { return compare(op("$type", path), "$eq", "object") }
 
+// valuesByTimerName indexes the field timers or timers_carried, because a lookup in BSON takes linear time. It returns nil unless the field
+// is a subdocument.
+func valuesByTimerName(field bson.RawValue) map[string]bson.RawValue {
+	doc, ok := field.DocumentOK()
+	if !ok {
+		return nil
+	}
+	values := map[string]bson.RawValue{}
+	for element := range rawbson.Elements(doc) {
+		values[element.Key()] = element.Value()
+	}
+	return values
+}
+
 // timersArrayExpr is an expression for the timers as {k, v} pairs. It is empty if timers is not a subdocument.
 var timersArrayExpr = cond(isSubdocumentExpr("$timers"), op("$objectToArray", "$timers"), bson.A{})
 
@@ -54,11 +68,11 @@ func (r *Reader) DueTimers() (due []StoredTimer) {
 		r.SetDamage("timers", "is "+kind+", not a document")
 		return nil
 	}
-	carried := r.Field("timers_carried")
+	carried := valuesByTimerName(r.Field("timers_carried"))
 	for _, t := range r.Documents("timers") {
 		name, _ := t.Lookup("k").StringValueOK()
 		if at, ok := r.readTimerTime(name, t.Lookup("v")); ok {
-			due = append(due, StoredTimer{name, at, readTimerMetadata(carried, name, at)})
+			due = append(due, StoredTimer{name, at, readTimerMetadata(carried[name], at)})
 		}
 	}
 	return due

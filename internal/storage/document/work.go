@@ -105,7 +105,7 @@ func (r *Rules) ReadPending(doc bson.Raw, now float64) (w Work) {
 	if r.Relayed.Has(Timers) && !w.More && !rawbson.IsMissing(timers) {
 		w.readDueTimers(timers, now)
 		for i, t := range w.Timers {
-			w.Timers[i].Carried = readTimerMetadata(read.Field("timers_carried"), t.Field, t.At)
+			w.Timers[i].Carried = readTimerMetadata(rawbson.Field(read.Field("timers_carried"), t.Field), t.At)
 		}
 	}
 	return w
