@@ -115,7 +115,7 @@ type Engine struct {
 	nextHourlyWork       time.Time
 	lastTallyAfterDrain  time.Time // when Drain last updated the monitor's counts, by the system's clock
 	orphanScanner        runlog.OrphanScanner
-	pendingOrphanScan    *orphanScan // set by the hourly purge, and nil once the scan has begun
+	pendingCleanupAt     time.Time // when maintain asked for the hourly cleanup; zero once the cleanup has begun
 
 	hasIndexWaitExpired bool // a Drain timed out waiting for an index build (maxIndexWaitAfterDrain), so later Drains do not wait
 }
@@ -245,10 +245,7 @@ func (e *Engine) Drain(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer e.updateMonitorDataAfterDrain(ctx)
-	awaitScan := e.beginOrphanScan(ctx)
-	count, err := e.drainRuns(ctx)
-	scanErr := awaitScan()
-	return count, cmp.Or(err, scanErr)
+	return e.drainDuringCleanup(ctx)
 }
 
 func (e *Engine) drainRuns(ctx context.Context) (int, error) {

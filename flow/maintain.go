@@ -16,7 +16,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// maintain runs the setup, starts the schedules and does the hourly purge, each only if it is due. It is never called concurrently.
+// maintain runs the setup, starts the schedules and asks for the hourly cleanup, each only if it is due. It leaves the cleanup, which can
+// take long, to cleanUpIfPending. Neither is ever called concurrently.
 func (e *Engine) maintain(ctx context.Context) error {
 	if err := errors.Join(e.setUpOnce(ctx), e.startSchedules(ctx)); err != nil {
 		return err
@@ -32,11 +33,11 @@ func (e *Engine) maintain(ctx context.Context) error {
 	}
 	isFirst := e.nextHourlyWork.IsZero()
 	e.nextHourlyWork = now.Add(time.Hour)
-	purge := func(ctx context.Context) error { return e.purge(ctx, now) }
+	e.pendingCleanupAt = now
 	if isFirst {
-		return mongox.Retry(ctx, purge)
+		return nil
 	}
-	return errors.Join(e.wakeSchedules(ctx, e.schedules...), mongox.Retry(ctx, purge))
+	return e.wakeSchedules(ctx, e.schedules...)
 }
 
 // loadScanProgressAndLimitsMarker reads two documents that the engines of a queue share. One holds the progress of the scan for checkpoints
@@ -63,7 +64,7 @@ func (e *Engine) loadScanProgressAndLimitsMarker(ctx context.Context, now time.T
 // maintainUntilDone calls maintain periodically. That is cheap, because maintain does not contact the database while nothing is due.
 func (e *Engine) maintainUntilDone(ctx context.Context) {
 	for {
-		err := errors.Join(e.maintain(ctx), e.scanForOrphansIfPending(ctx))
+		err := errors.Join(e.maintain(ctx), e.cleanUpIfPending(ctx))
 		if err != nil && ctx.Err() == nil {
 			e.log.Warn("flow: setup or hourly cleanup failed and will be retried", "queue", e.name, "error", err)
 		}
@@ -73,9 +74,13 @@ func (e *Engine) maintainUntilDone(ctx context.Context) {
 	}
 }
 
-// purge deletes the runs that finished more than Options.Retention ago, and then asks for a scan for checkpoints whose run is gone. If the
-// checkpoints were deleted first, Resume could reopen a run that has lost them, and the run would repeat its steps.
-func (e *Engine) purge(ctx context.Context, now time.Time) error {
+// cleanUpIfPending does the hourly cleanup if maintain has asked for it. After an error, the next one is due in an hour.
+func (e *Engine) cleanUpIfPending(ctx context.Context) error {
+	now := e.pendingCleanupAt
+	if now.IsZero() {
+		return nil
+	}
+	e.pendingCleanupAt = time.Time{}
 	cutoff := now.Add(-e.opts.Retention)
 	if e.opts.Retention < 0 {
 		cutoff = now.Add(-defaultRetention)
@@ -83,53 +88,49 @@ func (e *Engine) purge(ctx context.Context, now time.Time) error {
 	if cutoff.Unix() <= 0 { // the scan compares cutoff with generation IDs, which are ObjectIDs and cannot hold a time before 1970
 		return nil
 	}
+	return mongox.Retry(ctx, func(ctx context.Context) error { return e.purgeAndScan(ctx, now, cutoff) })
+}
+
+// purgeAndScan deletes the runs that finished before cutoff, and then scans for checkpoints whose run is gone. If the checkpoints were
+// deleted first, Resume could reopen a run that has lost them, and the run would repeat its steps.
+func (e *Engine) purgeAndScan(ctx context.Context, now, cutoff time.Time) error {
 	if e.opts.Retention > 0 {
 		if _, err := e.runs.Purge(ctx, mongostore.PurgeOptions{FinishedBefore: cutoff}); err != nil {
 			return err
 		}
 	}
-	e.pendingOrphanScan = &orphanScan{now: now, cutoff: cutoff}
-	return nil
+	return e.orphanScanner.Scan(ctx, now, cutoff)
 }
 
-// orphanScan is a pending scan for checkpoints whose run is gone. It holds the time and the cutoff of the purge that has asked for it.
-type orphanScan struct{ now, cutoff time.Time }
+// maxWaitForCleanup is how long Drain waits for the cleanup before it executes the due runs. A short cleanup then ends first, which keeps
+// the order of commands fixed in tests.
+const maxWaitForCleanup = time.Second
 
-// scanForOrphansIfPending completes the hourly cleanup. After an error, the next purge asks for another scan.
-func (e *Engine) scanForOrphansIfPending(ctx context.Context) error {
-	scan := e.pendingOrphanScan
-	if scan == nil {
-		return nil
-	}
-	e.pendingOrphanScan = nil
-	return mongox.Retry(ctx, func(ctx context.Context) error { return e.orphanScanner.Scan(ctx, scan.now, scan.cutoff) })
-}
-
-// maxOrphanScanHeadStart is how long Drain waits for the scan before it executes runs. A short scan then ends first, which keeps the order
-// of commands fixed in tests.
-const maxOrphanScanHeadStart = time.Second
-
-// beginOrphanScan lets a long scan continue while Drain executes runs. An interrupted scan starts over, so if Drain waited for it, a
-// periodic job that is shorter than the scan would never execute a run. If the scan came last, a job that is always busy would never scan.
-func (e *Engine) beginOrphanScan(ctx context.Context) (await func() error) {
-	var err error
-	done := make(chan struct{})
+// drainDuringCleanup executes the due runs while a long cleanup continues, and returns once both have ended. If the cleanup came first, a
+// periodic job that is shorter than the cleanup would execute no run. If it came last, a job that is always busy would never clean up.
+func (e *Engine) drainDuringCleanup(ctx context.Context) (total int, _ error) {
+	var cleanupErr error
+	cleanedUp := make(chan struct{})
 	go func() {
-		defer close(done)
-		err = e.scanForOrphansIfPending(ctx)
+		defer close(cleanedUp)
+		cleanupErr = e.cleanUpIfPending(ctx)
 	}()
-	headStart := maxOrphanScanHeadStart
+	maxWait := maxWaitForCleanup
 	deadline, hasDeadline := ctx.Deadline()
 	if hasDeadline {
-		headStart = min(headStart, time.Until(deadline)/4)
+		maxWait = min(maxWait, time.Until(deadline)/4)
 	}
-	select {
-	case <-done:
-	case <-time.After(headStart):
-	}
-	return func() error {
-		<-done
-		return err
+	for {
+		select {
+		case <-cleanedUp:
+		case <-time.After(maxWait):
+		}
+		count, err := e.drainRuns(ctx)
+		total += count
+		if err != nil || isClosed(cleanedUp) {
+			<-cleanedUp
+			return total, cmp.Or(err, cleanupErr)
+		}
 	}
 }
 

@@ -315,6 +315,58 @@ func TestDrainExecutesRunsDuringALongScan(t *testing.T) {
 	})
 }
 
+func TestDrainExecutesRunsDuringALongPurge(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		other := f.engine(flow.Options{})
+		start(f, registerStepThenSleep(other, new(stepJournal)), "old", 0)
+		f.drain(other)
+		f.clock.Advance(2 * time.Hour)
+		ctx := f.ctx()
+		purging := make(chan struct{})
+		endPurge := make(chan struct{})
+		client := clientWithCommandHook(f, "delete flow_executions", sync.OnceFunc(func() {
+			close(purging)
+			select {
+			case <-endPurge:
+			case <-ctx.Done():
+			}
+		}))
+		e := f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{Retention: time.Hour})
+		w := registerStepThenSleep(e, new(stepJournal))
+		due := start(f, w, "due", 0)
+		drained := make(chan error, 1)
+		go func() {
+			_, err := e.Drain(ctx)
+			drained <- err
+		}()
+
+		mongotest.Receive(t, purging)
+		result(f, due)
+		result(f, start(f, w, "started during the purge", 0))
+		close(endPurge)
+
+		require.NoError(t, mongotest.Receive(t, drained))
+		requireRunDeleted(f, e, "old")
+	})
+}
+
+func TestDrainExecutesRunsAlthoughThePurgeFails(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, proxy := engineBehindProxy(f, flow.Options{Retention: time.Hour})
+		w := registerStepThenSleep(e, new(stepJournal))
+		start(f, w, "old", 0)
+		f.drain(e)
+		f.clock.Advance(2 * time.Hour)
+		start(f, w, "due", 0)
+		cutCommandsTo(proxy, "delete flow_executions")
+
+		_, err := e.Drain(f.ctx())
+
+		require.ErrorContains(t, err, "purge")
+		f.requireStatus(e, "due", "DONE")
+	})
+}
+
 func TestDrainScansAlthoughItsRunsUseAllItsTime(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		ctx, endDrain := context.WithCancel(f.ctx())
