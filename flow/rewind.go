@@ -294,7 +294,7 @@ func (w *rewind) checkMaps() error {
 	hasMap := slices.ContainsFunc(w.stored, func(cp *checkpoint) bool { return runformat.ParseCall(cp.Name).Kind == runformat.MapKind })
 	for _, cp := range w.stored {
 		if hasMap && w.isExcepted[cp.Name] && cp.Resolved && cp.Role == "" && cp.MapName == "" {
-			return refuse("an earlier release began %q, so its place in a Map is unknown; rewind to a later checkpoint, or start a new run", cp.Name)
+			return refuse("%q does not record its place in a Map; rewind to a later checkpoint, or start a new run", cp.Name)
 		}
 		if cp.MapName != "" && w.kept.Get(cp.Name) != nil && w.kept.Get(cp.MapName) == nil {
 			return refuse("%q belongs to %q; keep that as an exception too, or rewind to a later checkpoint", cp.Name, cp.MapName)
@@ -318,12 +318,25 @@ func isSuccessfulAction(cp *checkpoint) bool {
 	return cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult
 }
 
-// descendant is a finished run below the one that is rewound.
+// descendant is a finished run below the one that is rewound. A tree can have any number of large runs, so it holds only the payloads that
+// the rewind has to store.
 type descendant struct {
-	run
+	run    // the result of run.outline, which must not be committed
 	queue  *queue
 	start  string        // the call with which the rewound run has started this run or its ancestor
-	stored []*checkpoint // the run's checkpoints; loaded only if the rewind deletes the run
+	result *checkpoint   // the result of a kept child, if the rewound run has not received it
+	stored []*checkpoint // the run's checkpoints without their payloads; loaded only if the rewind deletes the run
+}
+
+// outline returns the fields that identify r, its parent and its children, and those that decide the state of its steps and actions.
+func (r *run) outline() run {
+	generation := runformat.GenerationState{
+		Generation: r.Generation, Resumes: r.Resumes, ResumedChildren: r.ResumedChildren, Undoing: r.Undoing, FailedIn: r.FailedIn,
+	}
+	return run{
+		Header: mongostore.Header{ID: r.ID, ParentID: r.ParentID, Status: r.Status, Version: r.Version},
+		State:  runformat.State{GenerationState: generation, Parent: r.Parent, Restarts: r.Restarts, Rewound: r.Rewound},
+	}
 }
 
 // planDescendants lists the descendants to delete in w.deleted. It adds the results of the kept children to w.kept, because a child
@@ -356,34 +369,33 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 		if err != nil {
 			return nil, err
 		}
-		runs, err := q.loadChildren(ctx, []string{parent.ID})
+		rows, err := q.queries.Children(ctx, []string{parent.ID}, 0)
 		// Skip a queue that this client lacks the privileges to read. checkChildren refuses the rewind if a needed child is missing.
 		if err != nil && !mongox.IsAccessDenied(err) {
 			return nil, err
 		}
-		for _, r := range runs {
-			d := &descendant{run: *r, queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(r.ID))}
+		for _, row := range rows {
+			r := new(run)
+			switch err := q.runs.Load(ctx, row.ID, r); {
+			case errors.Is(err, mongostore.ErrNotFound):
+			case err != nil:
+				return nil, err
 			// A repeated rewind must not delete the children that the run has started since the first rewind.
-			if parent.hasStarted(&d.run) && (!w.preview.IsRepeat || d.Parent.Generation != w.run.Generation) {
-				children = append(children, d)
+			case parent.hasStarted(r) && (!w.preview.IsRepeat || r.Parent.Generation != w.run.Generation):
+				children = append(children, w.newDescendant(parent, q, r))
 			}
 		}
 	}
 	return children, nil
 }
 
-// loadChildren returns the runs of q whose parent has one of the IDs. That parent may be in any queue.
-func (q *queue) loadChildren(ctx context.Context, parentIDs []string) (children []*run, _ error) {
-	rows, err := q.queries.Children(ctx, parentIDs, 0)
-	for _, row := range rows {
-		child := new(run)
-		if err := q.runs.Load(ctx, row.ID, child); err == nil {
-			children = append(children, child)
-		} else if !errors.Is(err, mongostore.ErrNotFound) {
-			return nil, err
-		}
+func (w *rewind) newDescendant(parent *descendant, q *queue, r *run) *descendant {
+	d := &descendant{run: r.outline(), queue: q, start: cmp.Or(parent.start, runformat.ChildStartKind.Call(r.ID))}
+	name := runformat.ChildCall(r.ID, r.Parent.Resumes)
+	if w.run.hasStarted(r) && w.kept.Get(d.start) != nil && w.kept.Get(name) == nil {
+		d.result = r.resultForParent(name, w.now())
 	}
-	return children, err
+	return d
 }
 
 func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
@@ -395,8 +407,13 @@ func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
 	case w.kept.Get(d.start) == nil:
 		w.deleted = append(w.deleted, d)
 		d.stored, err = d.queue.checkpoints.Read(ctx, d.generationID())
-	case w.run.hasStarted(&d.run):
-		w.kept.Add(d.resultForParent(runformat.ChildCall(d.ID, d.Parent.Resumes), w.now()))
+		for _, cp := range d.stored {
+			cp.Data = payload{}
+			cp.Read = payload{}
+			cp.Message = ""
+		}
+	case d.result != nil:
+		w.kept.Add(d.result)
 	}
 	return err
 }
@@ -442,15 +459,23 @@ func (w *rewind) checkChildren() error {
 // deleteDescendants deletes children before their parents, so that a repeated call still finds the rest.
 func (w *rewind) deleteDescendants(ctx context.Context) error {
 	for _, d := range slices.Backward(w.deleted) {
-		isDeleted, err := d.queue.leases.DeleteIfUnchanged(ctx, &d.run)
-		if isDeleted {
-			err = d.queue.orphanCleaner.DeleteRun(ctx, d.ID, &d.State)
-		}
-		if err != nil && !errors.Is(err, mongostore.ErrNotFound) {
+		if err := d.deleteIfUnchanged(ctx); err != nil && !errors.Is(err, mongostore.ErrNotFound) {
 			return err
 		}
 	}
 	return nil
+}
+
+// deleteIfUnchanged deletes the run and its checkpoints, unless the run has changed or been replaced since the rewind was planned.
+func (d *descendant) deleteIfUnchanged(ctx context.Context) error {
+	r := new(run)
+	if err := d.queue.runs.Load(ctx, d.ID, r); err != nil || r.Version != d.Version || r.Generation != d.Generation {
+		return err
+	}
+	if isDeleted, err := d.queue.leases.DeleteIfUnchanged(ctx, r); !isDeleted {
+		return err
+	}
+	return d.queue.orphanCleaner.DeleteRun(ctx, r.ID, &r.State)
 }
 
 // An exception is a checkpoint that Rewind has kept because the caller listed it in the argument except. The rewind has dropped earlier
@@ -577,7 +602,7 @@ func (w *rewind) sectionOf(cp *checkpoint) string {
 }
 
 // marksOf returns the warnings that the preview shows beside a call, for example that a step has its own IgnoreCancel or is in another
-// branch. Releases 3 and 4 stored neither fact, so their steps get a mark that says that either may apply.
+// branch. Both facts are absent in older checkpoints, so such a step gets a mark that says that either may apply.
 func (w *rewind) marksOf(cp *checkpoint) (marks []string) {
 	byRole := map[runformat.StepRole]string{
 		runformat.PaymentRole: "IgnoreCancel", runformat.ActionRole: "action", "": "may have IgnoreCancel or be in another branch",

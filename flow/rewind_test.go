@@ -810,7 +810,7 @@ func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
 	})
 }
 
-func TestRewindRefusesToKeepAResolvedItemOfAnEarlierRelease(t *testing.T) {
+func TestRewindRefusesToKeepAResolvedItemWithoutItsPlaceInTheMap(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
 		s.loseReplies("y")
@@ -824,7 +824,7 @@ func TestRewindRefusesToKeepAResolvedItemOfAnEarlierRelease(t *testing.T) {
 			run["calls"] = map[string]any{"step y": map[string]any{"attempts": 1, "pending": true}}
 		})
 		s.resolve("step y", nil, nil)
-		s.requireRefusal(s.tryRewind("step x", "step y"), "an earlier release began")
+		s.requireRefusal(s.tryRewind("step x", "step y"), "does not record its place in a Map")
 	})
 }
 
