@@ -45,8 +45,8 @@ func (q adminQueries) InProgress(ctx context.Context, limit int) (leased []Deliv
 			}
 		}
 	}
-	// A delivery that an earlier release of this package has claimed has no ClaimedAt. Sort it by the start of its
-	// long-running attempt, if any, or else by the end of its lease.
+	// ClaimedAt is absent in older deliveries. Sort such a delivery by the start of its long-running attempt, if any, or else
+	// by the end of its lease.
 	began := func(d Delivery) time.Time { return cmp.Or(d.ClaimedAt, d.RunningSince, d.Until) }
 	slices.SortFunc(leased, func(a, b Delivery) int { return cmp.Or(began(a).Compare(began(b)), cmp.Compare(a.ID, b.ID)) })
 	return leased[:min(len(leased), limit)], complete && len(leased) <= limit, nil

@@ -37,8 +37,8 @@ type Delivery struct {
 	DueAt time.Time
 	// Until is when the lease expires, by Config.Clock, or zero if the delivery is not leased.
 	Until time.Time
-	// ClaimedAt is when the current lease began, by Config.Clock. It is zero if the delivery is not leased, or was claimed
-	// by a version of this package that does not record the time.
+	// ClaimedAt is when the current lease began, by Config.Clock. It is zero if the delivery is not leased, or if its lease token
+	// has no time, as in older deliveries.
 	ClaimedAt time.Time
 	// StuckSince is when the first attempt failed. If that attempt ended in a crash, it is when the lease
 	// expired. It is zero if no attempt has failed or the delivery is finished.
@@ -113,8 +113,8 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	d.attempts, hasAttempts = doc.Lookup("attempts").AsInt64OK()
 	d.requeueCount, _ = doc.Lookup("requeues").AsInt64OK()
 	d.handlerCallCount, _ = doc.Lookup("runs").AsInt64OK()
-	// On a first attempt, ignore the failure history. Earlier releases did not clear it in Requeue, so the failures from
-	// before a requeue would count against the delivery again.
+	// On a first attempt, ignore the failure history. Older deliveries still have it after a requeue, and those failures
+	// must not count against the delivery again.
 	if d.attempts > 1 {
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.postponements, _ = doc.Lookup("postponed").AsInt64OK()

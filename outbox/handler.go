@@ -314,7 +314,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	defer job.Done()
 	after := sub.retryPolicy.Delay(sub.bus.rateLimitedLog, d.Attempt-d.postponements, cause)
 	failing := kv("runs", int64(d.handlerCallCount), "deaths", int64(crashes), "failing_since", d.failingSince)
-	var postponed any = "$$REMOVE" // remove a stale count, which Requeue in earlier versions did not clear
+	var postponed any = "$$REMOVE" // remove a stale count, which older deliveries still have after a requeue
 	if d.postponements > 0 {
 		postponed = int64(d.postponements)
 	}

@@ -51,14 +51,13 @@ func (s *Store) Retry(ctx context.Context, d *Delivery, after time.Duration, cau
 	return s.scheduleRetry(ctx, d, after, cause)
 }
 
-// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. The time is part
-// of the token because earlier releases of this package would not update a separate field when they claim. That field
-// would then show the time of an older claim.
+// newLeaseToken returns a random token that ends with a dot and the claim time in Unix milliseconds. No other field of a
+// delivery holds that time.
 func newLeaseToken(claimedAt time.Time) string {
 	return rand.Text() + "." + strconv.FormatInt(claimedAt.UnixMilli(), 10)
 }
 
-// claimTimeOf returns the time in a lease token, or zero if it has none.
+// claimTimeOf returns the time in a lease token, or zero if it has none, as in older deliveries.
 func claimTimeOf(token string) time.Time {
 	_, digits, _ := strings.Cut(token, ".")
 	millis, err := strconv.ParseInt(digits, 10, 64)

@@ -12,8 +12,8 @@ import (
 )
 
 // An unfinished delivery is stuck if an attempt has failed or its handler has been running too long. The
-// field stuck_at holds when it became stuck. Earlier versions did not clear stuck_at when they finished or requeued a
-// delivery, so queries must check status and attempts too.
+// field stuck_at holds when it became stuck. Older deliveries can still have stuck_at after they were finished or
+// requeued, so queries must check status and attempts too.
 
 // StuckOptions paginates Store.Stuck.
 type StuckOptions struct {

@@ -119,8 +119,8 @@ var stuckTests = tests{
 		require.Equal(t, b.clock.Now(), b.stuck(t, 10)[0].StuckSince, "Requeue resets StuckSince")
 	},
 
-	// Earlier releases do not clear stuck_at when they complete or requeue a delivery.
-	"IgnoresStaleMarksOfEarlierReleases": func(t *testing.T, b *bundle) {
+	// Older deliveries can still have stuck_at after they were completed or requeued.
+	"IgnoresStaleMarks": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3)...)
 		b.failAllDue(t, 0)
 		edit(t, b.deliveries, "h:e-0", kv("$set", kv("status", "completed", "finished_at", b.clock.Now()), "$unset", kv("due_at", "")))
