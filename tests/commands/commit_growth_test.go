@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -44,6 +45,13 @@ func ackTimers(id string, n int) (ch mongostore.Changes) {
 
 func emitEvents(_ string, n int) mongostore.Changes {
 	return mongostore.Changes{Emits: make([]mongostore.Emit, n)}
+}
+
+func acksOfEvents(id string, seqs []int64) (acks []mongostore.Entry) {
+	for _, seq := range seqs {
+		acks = append(acks, mongostore.OutboxEntry{ExecutionID: id, Seq: seq})
+	}
+	return acks
 }
 
 func spawnChildren(_ string, n int) (ch mongostore.Changes) {
@@ -101,6 +109,37 @@ func TestCommitOfManyTimersHasNoPathForEach(t *testing.T) {
 	require.Zero(t, paths.Load())
 }
 
+func TestCommitOfManyAcksAndAnEventRemovesOnlyTheAckedEvents(t *testing.T) {
+	t.Parallel()
+	client, database := mongotest.AnyServer(t).Database(t)
+	s := newStore(t, client, database, mongostore.Config{})
+	o := newOrder("o")
+	first, err := s.Commit(t.Context(), o, emitEvents(o.ID, 1000))
+	require.NoError(t, err)
+	var acked, kept []int64
+	for i, seq := range first.OutboxSeqs {
+		if i%7 == 3 {
+			kept = append(kept, seq)
+		} else {
+			acked = append(acked, seq)
+		}
+	}
+	slices.Reverse(acked)
+	ch := emitEvents(o.ID, 1)
+	ch.Acks = acksOfEvents(o.ID, acked)
+
+	second, err := s.Commit(t.Context(), o, ch)
+
+	require.NoError(t, err)
+	stored, err := s.Inspect(t.Context(), o.ID)
+	require.NoError(t, err)
+	var pending []int64
+	for _, e := range stored.Outbox {
+		pending = append(pending, e.Seq)
+	}
+	require.Equal(t, append(kept, second.OutboxSeqs...), pending)
+}
+
 func TestCommitOfManyTimersIsTooLargeForAFullDocument(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "writes many megabytes")
@@ -131,6 +170,8 @@ func BenchmarkCommitOfManyEntries(b *testing.B) {
 		{"AckedTimers", armTimers, ackTimers},
 		{"OneAmongManyTimers", armTimers, func(id string, _ int) mongostore.Changes { return armTimers(id, 1) }},
 		{"Events", emitEvents, emitEvents},
+		{"AckedEvents", emitEvents, none},
+		{"AckedEventsAndNewEvents", emitEvents, emitEvents},
 		{"Spawns", spawnChildren, spawnChildren},
 	} {
 		for _, n := range []int{3125, 12_500, 50_000} {
@@ -144,11 +185,14 @@ func BenchmarkCommitOfManyEntries(b *testing.B) {
 				for i := 0; b.Loop(); i++ {
 					b.StopTimer()
 					o := newOrder(strconv.Itoa(i))
-					if tc.before != nil {
-						_, err := s.Commit(b.Context(), o, tc.before(o.ID, n))
-						require.NoError(b, err)
-					}
 					ch := tc.measured(o.ID, n)
+					if tc.before != nil {
+						res, err := s.Commit(b.Context(), o, tc.before(o.ID, n))
+						require.NoError(b, err)
+						if strings.HasPrefix(tc.name, "AckedEvents") {
+							ch.Acks = acksOfEvents(o.ID, res.OutboxSeqs)
+						}
+					}
 					onServer.Store(0)
 					b.StartTimer()
 					_, err := s.Commit(b.Context(), o, ch)

@@ -1,6 +1,7 @@
 package document
 
 import (
+	"slices"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -100,9 +101,18 @@ func (r *Rules) pipelineSetFields(c *Commit, operand bson.Raw) bson.D {
 func removeAckedAndAppendItems(field string, acked []int64, items any, keep int) bson.E {
 	kept := any(orEmptyArray("$" + field))
 	if len(acked) > 0 {
-		kept = filterExpr(kept, not(op("$in", bson.A{"$$this.seq", acked})))
+		kept = filterExpr(kept, not(hasSeqExpr(slices.Sorted(slices.Values(acked)))))
 	}
 	return e(field, lastElementsExpr(concatArrays(kept, items), keep))
+}
+
+// hasSeqExpr tests whether the sequence number of "$$this" is in sorted. It bisects a long list, which $in would search linearly.
+func hasSeqExpr(sorted []int64) bson.D {
+	if len(sorted) <= MaxLeaseEntries {
+		return op("$in", bson.A{"$$this.seq", sorted})
+	}
+	half := len(sorted) / 2
+	return cond(compare("$$this.seq", "$lt", sorted[half]), hasSeqExpr(sorted[:half]), hasSeqExpr(sorted[half:]))
 }
 
 // lastElementsExpr returns an expression for the last elements of array. The parameter keep is their number; keep <= 0 means all.
