@@ -81,7 +81,7 @@ func (c *Context) reserveBranches(call, argument string, n int) (release func())
 		}
 	})
 	if total > maxBranches {
-		const reason = "would give the run %d branches at once, but the maximum is %d; use fewer at a time, or divide the work among children"
+		const reason = "would give the run %d branches at once, but the maximum is %d; use fewer at a time, or use child runs"
 		c.blockIfInvalid(call, invalid(argument, fmt.Sprintf(reason, total, maxBranches)))
 	}
 	return func() { a.locked(func() { a.branches.reserved -= n }) }

@@ -49,7 +49,8 @@ func TestTooManyBranchesBlockTheRunBeforeAnyBegins(t *testing.T) {
 				f.drain(e)
 
 				f.requireStatus(e, id, "RETRYING")
-				require.Regexp(t, name+": .*"+argument+".* 50001 branches at once, but the maximum is 50000", f.describe(e, id).Summary.Outcome)
+				want := name + ": .*" + argument + ".* 50001 branches at once, but the maximum is 50000"
+				require.Regexp(t, want, f.describe(e, id).Summary.Outcome)
 				require.Empty(t, f.checkpoints(e, id))
 			}
 		}

@@ -114,7 +114,8 @@ var outageTests = tests{
 		n, err := b.store.Requeue(t.Context(), "h:e")
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		edit(t, b.deliveries, "h:e", kv("$set", kv("deaths", 99, "failing_since", b.clock.Now().Add(-8*24*time.Hour)))) // as in older deliveries
+		// Older deliveries keep these fields.
+		edit(t, b.deliveries, "h:e", kv("$set", kv("deaths", 99, "failing_since", b.clock.Now().Add(-8*24*time.Hour))))
 		b.failHourly(t, bus, 20)
 		require.Equal(t, "pending", b.status(t, "h:e"), "Requeue resets the retry limits")
 	},

@@ -177,7 +177,9 @@ func BenchmarkCommitOfManyEntries(b *testing.B) {
 		for _, n := range []int{3125, 12_500, 50_000} {
 			b.Run(fmt.Sprint(tc.name, "/", n), func(b *testing.B) {
 				var onServer atomic.Int64
-				monitor := &event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) { onServer.Add(int64(e.Duration)) }}
+				monitor := &event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+					onServer.Add(int64(e.Duration))
+				}}
 				server := mongotest.AnyServer(b)
 				_, database := server.Database(b)
 				s := newStore(b, server.Client(b, options.Client().SetMonitor(monitor)), database, mongostore.Config{WarnBytes: -1})
