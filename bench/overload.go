@@ -28,8 +28,7 @@ func selectOverloadPlan(short bool) overload.Plan {
 // openService opens one revision's service on an empty database.
 type openService = func(ctx context.Context, db *mongo.Database, o overload.Observer) (overload.Service, error)
 
-// flowServices maps the prefix of a revision's series to its service. It lacks a base revision whose package flow
-// is not in the build.
+// flowServices maps the prefix of a revision's series to its service.
 var flowServices = map[string]openService{"": flowload.Open}
 
 //nolint:unused // called by a file that scripts/build-bench generates

@@ -1,5 +1,5 @@
-// Package flowload holds the workload for package flow. It is separate from package workload, because a base
-// revision may have no package flow. It may use only the public API that both revisions have.
+// Package flowload holds the workload for package flow. scripts/build-bench compiles a copy of it against BENCH_BASE, so it may use only
+// the public API that both revisions have.
 package flowload
 
 import (
