@@ -21,35 +21,33 @@ func TestUnconfirmedLeaseIsReleasedBeforeItExpires(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "waits for most of a lease")
 	const leaseFor = 2 * time.Second
-	for name, takeLease := range map[string]func(context.Context, *Relay, func()) ([]*Lease, error){
-		"Claim": func(ctx context.Context, r *Relay, beginLag func()) ([]*Lease, error) {
-			if err := commitEvent(ctx, r.store, "x"); err != nil {
+	for name, takeLease := range map[string]func(*testing.T, *Relay, func()) ([]*Lease, error){
+		"Claim": func(t *testing.T, r *Relay, beginLag func()) ([]*Lease, error) {
+			if err := commitEvent(t.Context(), r.store, "x"); err != nil {
 				return nil, err
 			}
 			beginLag()
-			return r.store.Claim(ctx, ClaimOptions{LeaseFor: leaseFor})
+			return r.store.Claim(t.Context(), ClaimOptions{LeaseFor: leaseFor})
 		},
-		"Wakeup": func(ctx context.Context, r *Relay, beginLag func()) ([]*Lease, error) {
-			if err := commitEvent(ctx, r.store, "x"); err != nil {
+		"Wakeup": func(t *testing.T, r *Relay, beginLag func()) ([]*Lease, error) {
+			if err := commitEvent(t.Context(), r.store, "x"); err != nil {
 				return nil, err
 			}
 			beginLag()
-			return relayLeaseSource{r}.ClaimOne(ctx, "x", runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
+			return relayLeaseSource{r}.ClaimOne(t.Context(), "x", runner.Demand{Limit: 1, Reserve: oneFirstAttempt.Reserve})
 		},
-		"Handover": func(ctx context.Context, r *Relay, beginLag func()) ([]*Lease, error) {
-			ctx, stop := context.WithCancel(ctx)
-			stopped := make(chan error)
-			go func() { stopped <- r.Run(ctx) }()
-			defer func() { stop(); <-stopped }()
-			for worker := r.runner.Reserve(); ctx.Err() == nil; worker = r.runner.Reserve() {
+		"Handover": func(t *testing.T, r *Relay, beginLag func()) ([]*Lease, error) {
+			mongotest.RunInBackground(t, r.Run)
+			hasFreeWorker := func() bool {
+				worker := r.runner.Reserve()
 				if worker != nil {
 					worker.End()
-					break
 				}
-				time.Sleep(time.Millisecond) // the relay's first poll sends no signal
+				return worker != nil
 			}
+			assert.Eventually(t, hasFreeWorker, mongotest.Timeout, time.Millisecond)
 			beginLag()
-			return nil, commitEvent(ctx, r.store, "x")
+			return nil, commitEvent(t.Context(), r.store, "x")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -84,7 +82,7 @@ func TestUnconfirmedLeaseIsReleasedBeforeItExpires(t *testing.T) {
 			}
 			returned := make(chan []*Lease, 1)
 			go func() {
-				leases, err := takeLease(t.Context(), r, beginLag)
+				leases, err := takeLease(t, r, beginLag)
 				assert.True(t, err == nil || mongo.IsTimeout(err), "%v", err)
 				returned <- leases
 			}()

@@ -78,12 +78,12 @@ func TestLaggingMajorityChangesNoOutcome(t *testing.T) {
 	calls.Wait()
 
 	for i := range lagOrders {
-		assert.ErrorIs(t, lagResult(t, web.order, fmt.Sprint("order-", i)), flow.ErrCancelled, "order %d", i)
+		require.ErrorIs(t, lagResult(t, web.order, fmt.Sprint("order-", i)), flow.ErrCancelled, "order %d", i)
 	}
-	assert.NoError(t, lagResult(t, web.shipment, "signalled"))
-	assert.NoError(t, lagResult(t, web.shipment, "signalled in a step"))
-	assert.ErrorContains(t, lagResult(t, web.shipment, "not signalled"), flow.ErrTimeout.Error())
-	assert.ElementsMatch(t, []string{"before-0", "before-1", "before-2", "before-3"}, shop.placedOrders())
+	require.ElementsMatch(t, []string{"before-0", "before-1", "before-2", "before-3"}, shop.placedOrders())
+	require.NoError(t, lagResult(t, web.shipment, "signalled"))
+	require.NoError(t, lagResult(t, web.shipment, "signalled in a step"))
+	require.ErrorContains(t, lagResult(t, web.shipment, "not signalled"), flow.ErrTimeout.Error())
 	t.Logf("%d of %d orders reached the primary during the lag", stored, lagOrders)
 }
 
