@@ -96,8 +96,8 @@ func (c *Commit) RefreshAckedTimers(doc bson.Raw) {
 	}
 }
 
-// highestSeq returns the highest sequence number that doc has used for events or for spawns. Older writers do
-// not record that number in seq_hi, so the pending entries and dead letters are scanned too.
+// highestSeq returns the highest sequence number that doc has used for events or for spawns. Older documents and those
+// of harel lack that number in seq_hi, so the pending entries and dead letters are scanned too.
 func highestSeq(doc bson.Raw, kind Kind) int64 { return slices.Max(recordedSeqs(doc, kind)) }
 
 // recordedSeqs returns the sequence numbers of one kind in doc's seq_hi, pending entries and dead letters. The first element is the

@@ -74,13 +74,20 @@ func ticketIndex(name, path string) Spec {
 // of a claim does not grow with the number of deliveries that are finished or queued behind another delivery.
 // Stats also uses the index named "claim", and List the one named "waiting".
 var RequiredDeliveries = []Spec{
-	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), PartialField: "due_at"},             // due deliveries, for Claim and the bus
-	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},                    // claimable or leased deliveries of a handler and key
-	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), PartialField: "waiting_lane"},     // the next delivery of a handler and key
-	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},                    // failing deliveries, for Stuck
-	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},        // deliveries whose queue must be checked for a stall
-	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), PartialField: "finished_at"}, // for Purge, List and Stats
-	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},                 // for Append, Purge and List
+	// For the due deliveries, for Claim and the bus.
+	{Name: "claim", Keys: Ascending("handler", "due_at", "_id"), PartialField: "due_at"},
+	// For the claimable or leased deliveries of a handler and key.
+	{Name: "active", Keys: Ascending("active_lane"), PartialField: "active_lane"},
+	// For the next delivery of a handler and key.
+	{Name: "waiting", Keys: Ascending("waiting_lane", "sequence"), PartialField: "waiting_lane"},
+	// For the failing deliveries, for Stuck.
+	{Name: "stuck", Keys: Ascending("stuck_at", "_id"), PartialField: "stuck_at"},
+	// For the deliveries whose queue must be checked for a stall.
+	{Name: "suspect", Keys: Ascending("suspect_since", "_id"), PartialField: "suspect_since"},
+	// For Purge, List and Stats.
+	{Name: "finished", Keys: Ascending("status", "finished_at", "_id"), PartialField: "finished_at"},
+	// For Append, Purge and List.
+	{Name: "by_key", Keys: Ascending("key", "sequence", "_id"), PartialField: "key"},
 }
 
 // Deliveries is RequiredDeliveries plus an index for the scheduled purge. That index is optional, so that the
