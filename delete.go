@@ -52,7 +52,7 @@ func (s *Store) deleteAndResolveOutcome(ctx context.Context, id string, version 
 	switch {
 	case err == nil:
 	case isOutcomeUnknown(err) && !inTransaction:
-		return s.resolveUnknownDeleteOutcome(ctx, id, version, err)
+		return s.resolveUnknownDeleteOutcome(ctx, id, version, nil, err)
 	case inTransaction || !s.isDeleted(ctx, id, version):
 		return wrapDriverError("delete", id, err)
 	default:
@@ -71,12 +71,11 @@ func (s *Store) deleteAtVersion(ctx context.Context, id string, version int64, e
 	return err == nil && res.DeletedCount == 1, err
 }
 
-// resolveUnknownDeleteOutcome repeats a delete whose reply was lost, until the document is gone. It first
-// notes which document is stored, so that it never deletes one that is recreated later under the same ID.
-func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, version int64, cause error) error {
+// resolveUnknownDeleteOutcome repeats a delete whose reply was lost, until the document is gone. It never deletes a document that is
+// recreated under the same ID. The condition first identifies the original one; if it is nil, the first read provides it.
+func (s *Store) resolveUnknownDeleteOutcome(ctx context.Context, id string, version int64, first *bson.E, cause error) error {
 	detached, cancel := s.withOutcomeTimeout(ctx)
 	defer cancel()
-	var first *bson.E
 	var backoff mongox.Backoff
 	for {
 		sameDocument, err := s.filterExcludingRecreatedExecution(detached, id, version)

@@ -239,7 +239,12 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run Execution) (isDe
 	if err != nil || !h.cachedDocumentState().Describes(doc) {
 		return false, err
 	}
-	isDeleted, err = f.deleteAtVersion(ctx, h.ID, h.Version, document.SameIncarnation(doc, h.Version))
+	sameRun := document.SameIncarnation(doc, h.Version)
+	isDeleted, err = f.deleteAtVersion(ctx, h.ID, h.Version, sameRun)
+	if isOutcomeUnknown(err) {
+		err = f.resolveUnknownDeleteOutcome(ctx, h.ID, h.Version, &sameRun, err)
+		return err == nil, err
+	}
 	return isDeleted, wrapDriverError("delete", h.ID, err)
 }
 

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -74,7 +75,7 @@ func TestWorkflowsEndAlthoughEverySecondReplyIsLost(t *testing.T) {
 		for _, firstLoss := range []string{"Start", "Claim"} {
 			t.Run(name+"/From"+firstLoss, func(t *testing.T) {
 				t.Parallel()
-				if name != "Steps" {
+				if name != "Steps" || firstLoss != "Start" {
 					mongotest.SkipIfShort(t, "sends many commands")
 				}
 				_, db := mongostoretest.Database(t)
@@ -108,5 +109,34 @@ func TestWorkflowsEndAlthoughEverySecondReplyIsLost(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestRunIsErasedAlthoughEverySecondReplyIsLost(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "is a variant of a lost reply")
+	for name, remove := range map[string]func(*flow.Engine, context.Context, string) error{
+		"Erase": (*flow.Engine).Erase, "Delete": (*flow.Engine).Delete,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client, db := mongostoretest.Database(t)
+			weather := mongostoretest.BadWeather(t)
+			e := storetest.NewEngine(t, storetest.New(t, weather.Client(), mongostore.Config{Database: db}), flow.Options{})
+			w := flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {
+				return 0, flow.Do(c, "step", func(context.Context) error { return nil })
+			})
+			_, err := w.Start(t.Context(), "run", 0)
+			require.NoError(t, err)
+			_, err = e.Drain(t.Context())
+			require.NoError(t, err)
+			weather.LoseEvery(2)
+
+			require.NoError(t, remove(e, t.Context(), "run"))
+
+			left, err := client.Database(db).Collection("flow_checkpoints").CountDocuments(t.Context(), bson.D{})
+			require.NoError(t, err)
+			require.Zero(t, left)
+		})
 	}
 }

@@ -181,9 +181,14 @@ func (s *Store) deleteMatching(ctx context.Context, filters ...bson.D) error {
 	for i, filter := range filters {
 		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)
 	}
-	ctx, cancel := s.support.WithOpTimeout(ctx)
-	defer cancel()
-	if _, err := s.Coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false)); err != nil {
+	// Retry here after a lost reply, because a caller's retry would repeat its earlier writes too.
+	err := mongox.RetryTransient(ctx, s.support.Config().OutcomeTimeout, func() error {
+		ctx, cancel := s.support.WithOpTimeout(ctx)
+		defer cancel()
+		_, err := s.Coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false))
+		return err
+	})
+	if err != nil {
 		return fmt.Errorf("flow: delete checkpoints: %w", err)
 	}
 	return nil
