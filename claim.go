@@ -60,7 +60,8 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 	if opts.Limit < 0 {
 		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")
 	}
-	until, err := s.computeLeaseExpiry("ClaimOptions.LeaseFor", cmp.Or(opts.LeaseFor, defaultLeaseDuration))
+	params := document.ClaimParams{LeaseFor: cmp.Or(opts.LeaseFor, defaultLeaseDuration)}
+	_, err := s.computeLeaseExpiry("ClaimOptions.LeaseFor", params.LeaseFor)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +73,7 @@ func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) 
 		return nil, err
 	}
 	limit := min(cmp.Or(opts.Limit, defaultClaimLimit), maxQueryLimit/maxQueuePagesToSkip)
-	c := &claimRequest{params: document.ClaimParams{Until: until}, maxLeases: limit, queuePosition: &s.claims.position, isExhaustive: true}
+	c := &claimRequest{params: params, maxLeases: limit, queuePosition: &s.claims.position, isExhaustive: true}
 	if opts.DefinitionID != "" {
 		c.params.Definitions = []string{opts.DefinitionID}
 		c.queuePosition = new(claimQueuePosition) // each definition has its own queue

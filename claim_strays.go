@@ -14,6 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/runner"
 )
 
 // This file releases stray leases: those that a write of this store has taken, but that no worker has received.
@@ -21,12 +22,11 @@ import (
 // guardLeaseWrite must precede each write that leases the executions with the token. Call end once the write is confirmed, or has been
 // passed to trackTimedOutClaim. If end returns false, no worker may get the leases.
 //
-// After three quarters of the lease, the guard releases each lease that has not been confirmed. A release only has to reach the primary,
-// so it works while the majority lags. The next claim could come too late for that, because every write then takes its whole timeout.
-func (s *Store) guardLeaseWrite(token string, until float64, ids ...string) (end func() (isInTime bool)) {
+// After runner.ConfirmWithin, the guard releases each lease that has not been confirmed. A release only has to reach the primary, so it
+// works while the majority lags. The next claim could come too late for that, because every write then takes its whole timeout.
+func (s *Store) guardLeaseWrite(token string, leaseFor time.Duration, ids ...string) (end func() (isInTime bool)) {
 	var isDecided atomic.Bool
-	usable := max(secondsToDurationRoundedUp((until-s.now())*3/4), s.claims.lockWait)
-	timer := time.AfterFunc(usable, func() {
+	timer := time.AfterFunc(max(runner.ConfirmWithin(leaseFor), s.claims.lockWait), func() {
 		strayIDs := ids
 		if isDecided.Swap(true) {
 			strayIDs = s.claims.timedOutClaims.trackedIDs(token, ids)

@@ -2,6 +2,7 @@ package mongostore
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -83,7 +84,9 @@ func TestUnconfirmedLeaseIsReleasedBeforeItExpires(t *testing.T) {
 			returned := make(chan []*Lease, 1)
 			go func() {
 				leases, err := takeLease(t, r, beginLag)
-				assert.True(t, err == nil || mongo.IsTimeout(err), "%v", err)
+				if len(leases) == 0 && name != "Handover" { // the execution is due, so the claim must not report otherwise
+					assert.True(t, mongo.IsTimeout(err), "%v", err)
+				}
 				returned <- leases
 			}()
 
@@ -117,3 +120,32 @@ func TestStrayLeaseThatOnlyThePrimaryHasIsReleased(t *testing.T) {
 	require.Len(t, leases, 1)
 	require.Equal(t, 1, leases[0].Attempt)
 }
+
+// The first write never arrives, and the clock passes the end of its lease while the claim waits.
+func TestRepeatedClaimTakesAWholeLease(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for a timeout")
+	server := mongotest.Standalone(t)
+	_, database := server.Database(t)
+	proxy := mongotest.NewProxy(t, server.Addr(t))
+	var clock shiftedClock
+	s, err := New(server.Client(t, mongotest.Through(proxy)), Config{Database: database, Clock: &clock, OpTimeout: mongotest.Timeout})
+	require.NoError(t, err)
+	require.NoError(t, commitEvent(t.Context(), s, "x"))
+	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "update" && clock.shift.CompareAndSwap(0, int64(time.Hour)) {
+			return mongotest.Drop
+		}
+		return mongotest.Pass
+	})
+
+	leases, err := s.Claim(t.Context(), ClaimOptions{})
+
+	require.NoError(t, err)
+	require.Len(t, leases, 1)
+	require.WithinDuration(t, clock.Now().Add(defaultLeaseDuration), leases[0].Until, time.Millisecond)
+}
+
+type shiftedClock struct{ shift atomic.Int64 }
+
+func (c *shiftedClock) Now() time.Time { return fixedClock.Now().Add(time.Duration(c.shift.Load())) }

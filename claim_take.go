@@ -30,6 +30,9 @@ type claimInterruptedError struct{ error }
 
 func (e claimInterruptedError) Unwrap() error { return e.error }
 
+// errLeaseConfirmedLate keeps a claim whose leases were released by guardLeaseWrite from reporting that nothing is due.
+var errLeaseConfirmedLate error = claimInterruptedError{context.DeadlineExceeded}
+
 func isClaimInterrupted(err error) bool { return errors.As(err, new(claimInterruptedError)) }
 
 // firstFatalError returns the first error other than a claimInterruptedError, or else the first error.
@@ -57,7 +60,7 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 		observed := len(c.observed.Timers) + len(c.observed.DefinitionID)
 		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + observed
 	}
-	isLongLease := document.IsLongLease(s.now(), params.Until)
+	isLongLease := document.IsLongLease(0, params.LeaseFor.Seconds())
 	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())
 	for i, c := range mongox.SplitBatches(candidates, size)[0] {
 		order[c.ExecutionID] = i
@@ -90,10 +93,12 @@ type leaseWrite func(ctx context.Context, candidates []*Lease, token string, par
 // takeLeases calls write with a new token, and returns the leases that were confirmed in time.
 func (s *Store) takeLeases(ctx context.Context, candidates []*Lease, params document.ClaimParams, write leaseWrite) ([]*Lease, error) {
 	token := rand.Text()
-	endGuard := s.guardLeaseWrite(token, params.Until, executionIDs(candidates)...)
+	params = params.StartingAt(s.now())
+	endGuard := s.guardLeaseWrite(token, params.LeaseFor, executionIDs(candidates)...)
 	leases, err := write(ctx, candidates, token, params)
 	if !endGuard() {
 		leases = slices.DeleteFunc(leases, func(l *Lease) bool { return l.Token == token })
+		err = cmp.Or(err, errLeaseConfirmedLate)
 	}
 	return leases, err
 }
@@ -336,13 +341,15 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 func (s *Store) leaseAndReadExecution(
 	ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize,
 ) (l *Lease, err error) {
-	endGuard := s.guardLeaseWrite(token, params.Until, id)
+	endGuard := s.guardLeaseWrite(token, params.LeaseFor, id)
 	defer func() {
 		if !endGuard() {
 			l = nil
+			err = cmp.Or(err, errLeaseConfirmedLate)
 		}
 	}()
 	now := s.now()
+	params = params.StartingAt(now)
 	var doc bson.Raw
 	err = s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
 		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),

@@ -241,7 +241,7 @@ func TestLeaseThatCannotBeReadBackIsTracked(t *testing.T) {
 	require.NoError(t, commitEvent(t.Context(), s, "x"))
 	proxy.OnReply(mongotest.Always(mongotest.Cut, "findAndModify", "find"))
 
-	_, err = s.claimExecution(t.Context(), "x", document.ClaimParams{Until: s.now() + 30})
+	_, err = s.claimExecution(t.Context(), "x", document.ClaimParams{LeaseFor: defaultLeaseDuration})
 
 	require.Error(t, err)
 	require.True(t, s.claims.timedOutClaims.containsExecution("x"))

@@ -19,6 +19,7 @@ import (
 // handover is a commit's offer of work to a relay.
 type handover struct {
 	worker           *runner.Reservation[*Lease]
+	leaseFor         time.Duration
 	sentAt           time.Time // when the commit was first sent, by Config.Clock
 	sentAtSystemTime time.Time
 	execution        *cachedExecution // the execution as the commit has stored it
@@ -30,7 +31,7 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 	endGuard := func() bool { return true }
 	if offer != nil {
 		defer offer.worker.End()
-		endGuard = s.guardLeaseWrite(a.NewLease.Token, a.NewLease.Until, a.ID)
+		endGuard = s.guardLeaseWrite(a.offeredToken, offer.leaseFor, a.ID)
 	}
 	err := s.applyCommit(ctx, h, a)
 	if err != nil && a.offeredToken != "" && h.commitsWithUnknownOutcome() != nil {
@@ -70,7 +71,7 @@ func (s *Store) offerHandover(h *Header, a *commitAttempt) *handover {
 			continue
 		}
 		if worker := r.runner.Reserve(); worker != nil {
-			offer := &handover{worker: worker, sentAt: s.cfg.Clock.Now(), sentAtSystemTime: time.Now()}
+			offer := &handover{worker: worker, leaseFor: r.cfg.LeaseFor, sentAt: s.cfg.Clock.Now(), sentAtSystemTime: time.Now()}
 			a.offeredToken = rand.Text()
 			a.NewLease = &document.NewLease{Token: a.offeredToken, Until: document.Seconds(offer.sentAt) + r.cfg.LeaseFor.Seconds()}
 			return offer

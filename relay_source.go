@@ -14,9 +14,9 @@ import (
 type relayLeaseSource struct{ *Relay }
 
 func (r relayLeaseSource) claimParams() (document.ClaimParams, error) {
-	until, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
+	_, err := r.store.computeLeaseExpiry("RelayConfig.LeaseFor", r.cfg.LeaseFor)
 	return document.ClaimParams{
-		Until: until, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff(),
+		LeaseFor: r.cfg.LeaseFor, Definitions: r.cfg.Definitions, IDs: r.idRange(), Relay: true, TimersPass: r.deliversTimersDuringBackoff(),
 		Queued: r.retryPolicy.StoresEveryStart, // a crash then counts as an attempt only after startAttempt has stored the start
 	}, err
 }

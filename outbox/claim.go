@@ -204,27 +204,30 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 		return p, err
 	}
 	token := newLeaseToken(now)
+	overdue := time.AfterFunc(runner.ConfirmWithin(c.opts.LeaseFor), func() { c.releaseUnusedLeases(ctx, candidates, now, token) })
 	numLeased, leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
 	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr)
+	if !overdue.Stop() {
+		c.claimedDeliveries = slices.DeleteFunc(c.claimedDeliveries, func(d *Delivery) bool { return d.Token == token })
+		err = cmp.Or(err, context.DeadlineExceeded)
+	}
 	missedOwnLease := int(numLeased) > len(candidates)-p.numLostToOtherClaims // a new primary's majority read was stale
 	if missedOwnLease || err != nil && !mongox.IsNotSent(leaseErr) {
-		c.releaseUnreturnedLeases(ctx, candidates, now, token)
+		returned := setOf(mapSlice(c.claimedDeliveries, deliveryID))
+		unreturned := slices.DeleteFunc(slices.Clone(candidates), func(d storedDelivery) bool { return returned[d.id] })
+		c.releaseUnusedLeases(ctx, unreturned, now, token)
 		p.isLastPage = false
 	}
 	return p, err
 }
 
-// releaseUnreturnedLeases undoes the leases that a claim may have taken, but has failed to find or to return. They would otherwise block
-// their keys until they expire.
-func (c *claimOperation) releaseUnreturnedLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string) {
-	returned := setOf(mapSlice(c.claimedDeliveries, deliveryID))
-	var unused []leasedDelivery
-	for _, d := range candidates {
-		if !returned[d.id] {
-			unused = append(unused, leasedDelivery{storedDelivery: storedDelivery{ref: d.ref, leaseToken: token}, stateBeforeClaim: d})
-		}
-	}
+// releaseUnusedLeases undoes the leases that a claim may have taken, but has failed to confirm in time or to return. They would otherwise
+// block their keys until they expire, and then count as attempts. It may run concurrently with the claim.
+func (c *claimOperation) releaseUnusedLeases(ctx context.Context, candidates []storedDelivery, now time.Time, token string) {
+	unused := mapSlice(candidates, func(d storedDelivery) leasedDelivery {
+		return leasedDelivery{storedDelivery: storedDelivery{ref: d.ref, leaseToken: token}, stateBeforeClaim: d}
+	})
 	ctx, cancel := withGracePeriod(ctx, leaseReleaseTimeout, c.lateCleanupTimeout)
 	defer cancel()
 	// The caller reports the claim's own error.

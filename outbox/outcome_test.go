@@ -280,3 +280,37 @@ func TestClientTimeoutAppliesToAFrozenServer(t *testing.T) {
 	defer set.Node(0).Resume()
 	mongotest.Concurrently(len(whileFrozen), func(i int) { whileFrozen[i]() })
 }
+
+// The server applies each write, but no reply arrives, as when the majority lags.
+func TestUnconfirmedLeaseIsReleasedBeforeItExpires(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "waits for most of a lease")
+	b := newBundle(t)
+	b.append(t, msg("e-1", "k", "h"))
+	store, proxy := b.storeBehindProxy(t)
+	statuses := make(chan string, 100)
+	lagEnded := make(chan struct{})
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command != "update" {
+			return mongotest.Pass
+		}
+		doc, _ := b.deliveries.FindOne(t.Context(), bson.D{}).Raw()
+		status, _ := doc.Lookup("status").StringValueOK()
+		statuses <- status
+		return mongotest.Hold(lagEnded)
+	})
+	failed := make(chan error, 1)
+	go func() {
+		claimed, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}, LeaseFor: 2 * time.Second})
+		assert.Empty(t, claimed)
+		failed <- err
+	}()
+
+	for mongotest.Receive(t, statuses, "the release") != "pending" {
+		require.Empty(t, failed)
+	}
+	close(lagEnded)
+
+	require.ErrorIs(t, mongotest.Receive(t, failed), context.DeadlineExceeded)
+	require.Equal(t, 1, b.claimOne(t).Attempt)
+}

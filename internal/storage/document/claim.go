@@ -1,6 +1,10 @@
 package document
 
-import "go.mongodb.org/mongo-driver/v2/bson"
+import (
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
 
 // longLeaseThresholdSeconds is the duration above which a lease or backoff counts as long; see IsLongLease.
 const longLeaseThresholdSeconds = 60
@@ -24,12 +28,20 @@ func excludeLeasesEndingBetween(after, before float64) bson.E {
 
 // ClaimParams holds the parameters of one claim.
 type ClaimParams struct {
-	Until       float64  // expiry time of the new leases
+	LeaseFor    time.Duration
+	Until       float64  // expiry time of the leases that one write takes; set by StartingAt
 	Definitions []string // definition IDs to claim; empty means all
 	IDs         IDRange  // only executions with these IDs are claimed
 	Relay       bool     // the caller is a Relay, so the lease also stores relay settings, such as how many entries to read
 	Queued      bool     // the claimed executions may have to wait for a free worker
 	TimersPass  bool     // due timers may be delivered while a failed event waits for its retry
+}
+
+// StartingAt returns the parameters for a write at the given time. A claim can make several writes, each after the last has timed out, so a
+// shared expiry time could have passed.
+func (t ClaimParams) StartingAt(now float64) ClaimParams {
+	t.Until = now + t.LeaseFor.Seconds()
+	return t
 }
 
 // ClaimableFilter matches executions that are due, and are not leased, backing off or paused.
