@@ -187,9 +187,9 @@ func (c *commandLine) rejectBlankFlags() error {
 	for _, name := range c.blankFlags {
 		variable, selectsStore := storeFlagVariables[name]
 		switch {
-		case !selectsStore:
+		case !selectsStore, c.given[name] != "" && trimBlank(c.given[name]) == "":
 			return usageErrorf("-%s must not be empty", name)
-		case c.cmd.changesData:
+		case c.cmd.changesData, c.isSet("actions"): // the monitor's buttons change data
 			return usageErrorf("-%s must not be empty; to use the default, omit it and unset %s", name, variable)
 		}
 	}

@@ -61,10 +61,10 @@ func TestEveryFlagRejectsAnEmptyValue(t *testing.T) {
 		cmd.defineFlags(flags)
 		flags.VisitAll(func(f *flag.Flag) {
 			selectsStore := slices.Contains([]string{"db", "prefix", "outbox-prefix", "queue"}, f.Name)
-			if selectsStore && !cmd.changesData {
-				return
-			}
 			for _, value := range []string{"", " "} {
+				if value == "" && selectsStore && !cmd.changesData {
+					continue
+				}
 				args := append(strings.Fields(cmd.name), "-"+f.Name+"="+value)
 				r := new(fixture).requireArgs(t, exitUsage, "-"+f.Name, args...)
 				require.Regexp(t, "-"+f.Name+" must not be empty|invalid value for -"+f.Name, r.err, "%q", args)
@@ -73,6 +73,7 @@ func TestEveryFlagRejectsAnEmptyValue(t *testing.T) {
 	}
 	new(fixture).requireRun(t, "list -status= -status A", exitUsage, "-status must not be empty")
 	new(fixture).requireRun(t, "delete a -queue=", exitUsage, "omit it and unset MONGOSTORE_QUEUE")
+	new(fixture).requireRun(t, "monitor -actions -db=", exitUsage, "omit it and unset MONGOSTORE_DB")
 }
 
 // A command that only reads accepts an empty prefix or queue, but it may suggest a command that does not.
