@@ -181,13 +181,14 @@ func (s *Store) deleteMatching(ctx context.Context, filters ...bson.D) error {
 	for i, filter := range filters {
 		deletes[i] = mongo.NewDeleteManyModel().SetFilter(filter).SetHint(document.OnlyID)
 	}
-	// Retry here after a lost reply, because a caller's retry would repeat its earlier writes too.
-	err := mongox.RetryTransient(ctx, s.support.Config().OutcomeTimeout, func() error {
-		ctx, cancel := s.support.WithOpTimeout(ctx)
-		defer cancel()
-		_, err := s.Coll.BulkWrite(ctx, deletes, options.BulkWrite().SetOrdered(false))
-		return err
-	})
+	ctx, cancel := s.support.WithOpTimeout(ctx)
+	defer cancel()
+	unordered := options.BulkWrite().SetOrdered(false)
+	_, err := s.Coll.BulkWrite(ctx, deletes, unordered)
+	// The driver never retries a deleteMany, and a caller's retry would repeat its earlier writes too.
+	if mongo.IsNetworkError(err) && ctx.Err() == nil {
+		_, err = s.Coll.BulkWrite(ctx, deletes, unordered)
+	}
 	if err != nil {
 		return fmt.Errorf("flow: delete checkpoints: %w", err)
 	}
