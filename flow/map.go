@@ -16,8 +16,7 @@ import (
 // branch as in Parallel, and the next one begins as soon as any has succeeded. An item that waits is still in progress.
 //
 // name must be unique among the run's calls of Map, and limit must be positive. fn must put i or the item into the names of its calls.
-// items must have the same order on every replay. The smaller of limit and len(items) counts toward the run's maximum of 50,000 branches;
-// see Parallel.
+// items must have the same order on every replay. If both limit and len(items) exceed 50,000, the run is blocked; see Parallel.
 //
 // After an error or a cancellation, no further item begins, except those that a crashed process may have begun. Map waits for the items in
 // progress, and joins their errors in order. It returns ErrCancelled if a cancellation has kept items from beginning. The result of an item
@@ -32,7 +31,7 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 	if fn == nil {
 		c.blockIfInvalid("Map", invalid("fn", "must not be nil"))
 	}
-	defer c.reserveBranches("Map", "limit", min(limit, len(items)))()
+	c.checkBranchCount("Map", "limit", min(limit, len(items)))
 	p := c.newMapCall(runformat.MapKind.Call(name), len(items), limit)
 	results := make([]Out, len(items))
 	p.itemFunc = func(branch *Context, i int) error {

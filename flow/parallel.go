@@ -27,8 +27,7 @@ import (
 // A branch that waits stays in memory while another one works, and continues within about a second of its deadline,
 // signal or child's result. The run is suspended once all branches wait.
 //
-// A run may have at most 50,000 branches at once, counting all its calls of Parallel, ForEach and Map that have not returned. A call that
-// would exceed that begins no branch, and blocks the run until a deploy lowers the number.
+// A call with more than 50,000 branches begins none, and blocks the run until a deploy lowers the number.
 func Parallel(c *Context, branches ...func(*Context) error) error {
 	c.beginCall()
 	defer c.endCall()
@@ -37,14 +36,13 @@ func Parallel(c *Context, branches ...func(*Context) error) error {
 			c.blockIfInvalid("Parallel", invalid(fmt.Sprintf("branches[%d]", i), "must not be nil"))
 		}
 	}
-	defer c.reserveBranches("Parallel", "branches", len(branches))()
+	c.checkBranchCount("Parallel", "branches", len(branches))
 	return c.runBranches(len(branches), func(branch *Context, i int) error { return branches[i](branch) })
 }
 
 // ForEach calls fn for each item, in a Parallel of at most limit branches. Branch j takes the items j, j+limit and so
 // on, until its first error, so a slow item delays the later items of its branch. Map avoids that. limit must be positive.
-// fn must put i or the item into the names of its calls. The smaller of limit and len(items) counts toward the run's maximum of 50,000
-// branches; see Parallel.
+// fn must put i or the item into the names of its calls. If both limit and len(items) exceed 50,000, the run is blocked; see Parallel.
 func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
 	c.beginCall()
 	defer c.endCall()
@@ -55,7 +53,7 @@ func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int,
 		c.blockIfInvalid("ForEach", invalid("fn", "must not be nil"))
 	}
 	limit = min(limit, len(items))
-	defer c.reserveBranches("ForEach", "limit", limit)()
+	c.checkBranchCount("ForEach", "limit", limit)
 	return c.runBranches(limit, func(branch *Context, first int) error {
 		for i := first; i < len(items); i += limit {
 			if err := fn(branch, i, items[i]); err != nil {
@@ -66,25 +64,17 @@ func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int,
 	})
 }
 
-// maxBranches limits the branches that a run has at once. Each has a goroutine, and one that waits also takes space in the run's document.
+// maxBranches limits the branches that one call runs at once. Each has a goroutine, and one that waits also takes space in the run's
+// document. Nested calls are not added up, because their sum would depend on the timing of a replay.
 const maxBranches = 50_000
 
-// reserveBranches counts n branches toward maxBranches until the caller calls release. If they do not fit, it blocks the run. Returning an
-// error instead would make the function fail and undo its actions, although a deploy can let it continue.
-func (c *Context) reserveBranches(call, argument string, n int) (release func()) {
-	a := c.activation
-	var total int
-	a.locked(func() {
-		total = a.branches.reserved + n
-		if total <= maxBranches {
-			a.branches.reserved = total
-		}
-	})
-	if total > maxBranches {
-		const reason = "would give the run %d branches at once, but the maximum is %d; use fewer at a time, or use child runs"
-		c.blockIfInvalid(call, invalid(argument, fmt.Sprintf(reason, total, maxBranches)))
+// checkBranchCount blocks the run if n exceeds maxBranches. Returning an error instead would make the function fail and undo its actions,
+// although a deploy can let it continue.
+func (c *Context) checkBranchCount(call, argument string, n int) {
+	if n > maxBranches {
+		const reason = "would run %d branches at once, but the maximum is %d; use fewer at a time, or divide the work among children"
+		c.blockIfInvalid(call, invalid(argument, fmt.Sprintf(reason, n, maxBranches)))
 	}
-	return func() { a.locked(func() { a.branches.reserved -= n }) }
 }
 
 func (c *Context) runBranches(n int, body func(branch *Context, i int) error) error {
@@ -187,7 +177,6 @@ type branchSet struct {
 	branchActivity
 	changed         chan struct{}    // closed by wakeParked; nil until the next nextChangeChannel
 	evictedByReason [2]chan struct{} // indexed by parkReason, and closed by evictParked; nil until a branch parks
-	reserved        int              // the branches that count toward maxBranches
 	hasYielded      bool             // a branch stopped although it could have continued
 }
 

@@ -38,44 +38,29 @@ func TestTooManyBranchesBlockTheRunBeforeAnyBegins(t *testing.T) {
 		var begun atomic.Int64
 		count := func(*flow.Context) error { begun.Add(1); return nil }
 		for name, argument := range map[string]string{"Parallel": "branches", "ForEach": "limit", "Map": "limit"} {
-			call := branchingCalls[name]
-			for id, fn := range map[string]branchFunc{
-				name: func(c *flow.Context) error { return call(c, maxBranches+1, count) },
-				"nested " + name: func(c *flow.Context) error {
-					return flow.Parallel(c, func(c *flow.Context) error { return call(c, maxBranches, count) })
-				},
-			} {
-				start(f, registerProcedure(e, id, fn), id, 0)
-				f.drain(e)
+			start(f, registerProcedure(e, name, func(c *flow.Context) error { return branchingCalls[name](c, maxBranches+1, count) }), name, 0)
+			f.drain(e)
 
-				f.requireStatus(e, id, "RETRYING")
-				want := name + ": .*" + argument + ".* 50001 branches at once, but the maximum is 50000"
-				require.Regexp(t, want, f.describe(e, id).Summary.Outcome)
-				require.Empty(t, f.checkpoints(e, id))
-			}
+			f.requireStatus(e, name, "RETRYING")
+			want := name + ": .*" + argument + ".* 50001 branches at once, but the maximum is 50000"
+			require.Regexp(t, want, f.describe(e, name).Summary.Outcome)
+			require.Empty(t, f.checkpoints(e, name))
 		}
 		require.Zero(t, begun.Load())
 	})
 }
 
-func TestOnlyBranchesInProgressCountTowardTheMaximum(t *testing.T) {
+func TestMaximumOfBranchesAppliesToEachCall(t *testing.T) {
 	mongotest.SkipIfShort(t, "starts many goroutines")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		idle := func(*flow.Context) error { return nil }
-		var recurse func(c *flow.Context, depth int) error
-		recurse = func(c *flow.Context, depth int) error {
-			if depth == 0 {
-				return nil
-			}
-			return flow.Parallel(c, idle, func(c *flow.Context) error { return recurse(c, depth-1) })
-		}
 		start(f, registerProcedure(e, "w", func(c *flow.Context) (err error) {
 			for _, call := range branchingCalls {
-				err = errors.Join(err, call(c, maxBranches, idle))
+				err = errors.Join(err, flow.Parallel(c, func(c *flow.Context) error { return call(c, maxBranches, idle) }))
 			}
 			manyItems := flow.ForEach(c, make([]int, 2*maxBranches), 10, func(*flow.Context, int, int) error { return nil })
-			return errors.Join(err, manyItems, recurse(c, 100))
+			return errors.Join(err, manyItems)
 		}), "r", 0)
 		f.drain(e)
 
@@ -105,11 +90,8 @@ func TestRunWithTooManyBranchesContinuesAfterADeploy(t *testing.T) {
 				})
 			})
 		}
-		e, w := deploy(2)
+		e, w := deploy(maxBranches + 1)
 		start(f, w, "r", 0)
-		f.drain(e)
-
-		e, _ = deploy(maxBranches + 1)
 		require.NoError(t, e.Signal(f.ctx(), "r", "0", nil, ""))
 		require.NoError(t, e.Signal(f.ctx(), "r", "1", nil, ""))
 		f.drain(e)
