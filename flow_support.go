@@ -243,6 +243,9 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run Execution) (isDe
 	isDeleted, err = f.deleteAtVersion(ctx, h.ID, h.Version, sameRun)
 	if isOutcomeUnknown(err) {
 		err = f.resolveUnknownDeleteOutcome(ctx, h.ID, h.Version, &sameRun, err)
+		if errors.Is(err, ErrConflict) {
+			return false, nil
+		}
 		return err == nil, err
 	}
 	return isDeleted, wrapDriverError("delete", h.ID, err)

@@ -47,7 +47,8 @@ const (
 // deliveries that are locked by an open transaction, and dead-letters malformed ones.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. If a command fails or times out before any delivery
-// is claimed, Claim returns that error and no deliveries.
+// is claimed, Claim returns that error and no deliveries. A claim also times out, and releases its leases, if it has held them for
+// three quarters of opts.LeaseFor and at least a second.
 //
 // See docs/outbox-reference.md#claiming.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {

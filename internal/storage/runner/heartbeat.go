@@ -35,6 +35,7 @@ func (st *activeRunner[T]) cancellationAfter(sent time.Time) time.Time {
 
 // ConfirmWithin returns how long a claim may wait for the server to confirm a lease, before it must release the lease. Otherwise the lease
 // could expire, and the next claim would take that for a crash. A runner would have cancelled the job by then; see cancellationAfter.
+// The minimum keeps a very short lease from failing every claim.
 func ConfirmWithin(leaseFor time.Duration) time.Duration { return max(leaseFor/4*3, time.Second) }
 
 // renewInterval is the age at which a lease is renewed. A renewal conflicts with a transaction that has read the leased
