@@ -358,7 +358,12 @@ func TestDrainExecutesRunsAlthoughThePurgeFails(t *testing.T) {
 		f.drain(e)
 		f.clock.Advance(2 * time.Hour)
 		start(f, w, "due", 0)
-		cutCommandsTo(proxy, "delete flow_executions")
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if commandTarget(m.Request) == "delete flow_executions" {
+				return mongotest.Reject(8000) // on a replica set, the driver would retry a cut command until the deadline
+			}
+			return mongotest.Pass
+		})
 
 		_, err := e.Drain(f.ctx())
 
