@@ -74,7 +74,7 @@ func (z *updatedZone) runUntil(at string) {
 	z.clock.RunFor(z.t, end.Sub(z.clock.Now()), z.e)
 }
 
-// removeWallTime leaves the schedule as release e01971f stores it.
+// removeWallTime leaves the schedule as older ones are stored.
 func (z *updatedZone) removeWallTime() {
 	rename := bson.M{"$replaceAll": bson.M{"input": "$data", "find": "after_local", "replacement": "unknown"}}
 	_, err := z.runs.UpdateByID(z.t.Context(), acmeSchedule, bson.A{bson.M{"$set": bson.M{"data": rename}}})
