@@ -36,7 +36,7 @@ TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo ./scripts/rerun
 WITHMONGO = .bin/withmongo
 FAULTS    = $(CURDIR)/.bin/faults.jsonl
 TEST      = env GO='$(GO)' SKIPS='$(abspath $(SKIPS))' '$(CURDIR)/scripts/test'
-MODULES   = . otelmongostore tests/browser bench bench/peers
+MODULES   = . otelmongostore tests/browser tests/values bench bench/peers
 GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 GOFILES   = $(shell git ls-files '*.go')
 
@@ -193,13 +193,13 @@ test/race: ## run the quick tests of the concurrent packages under the race dete
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) race -race -short -timeout 30m -parallel 4 $(TESTFLAGS) $(or $(PKGS),$(RACE_PKGS))
 
 .PHONY: test/all
-test/all: ## repeat test, test/large, /other, /otel and /browser under the race detector, on a replica set
+test/all: ## repeat test, test/large, /other, /otel, /browser and /values under the race detector, on a replica set
 	@echo "mongostore: building the full suite (the first build takes minutes), $(if $(RACE),with,without) -race"
 	@$(TOOLS)
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(DEFER_ELECTIONS) \
 		$(TEST) all -timeout 40m -parallel 4 $(RACE) $(TESTFLAGS) $(or $(PKGS),$(ALL_PKGS))
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(call run_elections,all,$(RACE) $(TESTFLAGS))
-	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser TESTFLAGS='$(RACE) $(TESTFLAGS)')
+	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser test/values TESTFLAGS='$(RACE) $(TESTFLAGS)')
 
 .PHONY: test/core
 test/core: ## run the tests of the stores and flow that depend most on the server's version
@@ -234,6 +234,12 @@ test/otel: ## test the otelmongostore module
 	@echo "mongostore: testing the module otelmongostore"
 	@$(TOOLS)
 	@cd otelmongostore && ../$(WITHMONGO) -only replicaset -memory -- $(TEST) otel $(TESTFLAGS) ./...
+
+.PHONY: test/values
+test/values: ## send Go values, including third-party types, on every path through the library
+	@echo "mongostore: testing the module tests/values"
+	@$(TOOLS)
+	@cd tests/values && ../../$(WITHMONGO) -only replicaset -memory -- $(TEST) values -parallel $(PARALLEL) $(TESTFLAGS) ./...
 
 .PHONY: test/alerts
 test/alerts: ## check and test the Prometheus rules of otelmongostore; needs promtool

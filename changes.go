@@ -11,12 +11,11 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/base/codec"
 	"github.com/execstore/mongostore/internal/base/mongox"
@@ -37,7 +36,8 @@ type Changes struct {
 	// Config.ProcessedMax IDs, which LoadForEvent and Update check. Commit itself does not skip a duplicate.
 	Processed string
 	// Trace is a step to append to the execution's timeline, or nil. It can be a map, a bson.D or a struct (with bson
-	// tags, else json tags), and is encoded like Spawn.Input. The store numbers the steps in their "index" field.
+	// tags, else json tags), and is encoded like Spawn.Input, except that every time becomes a BSON date. The store
+	// numbers the steps in their "index" field.
 	Trace any
 	// Acks are entries of this execution (OutboxEntry, SpawnEntry or Timer) that the commit removes, along with their dead
 	// letters. If an entry's Token belongs to a lease that was lost, the commit fails with ErrLeaseLost. So a handler that
@@ -57,8 +57,8 @@ type Changes struct {
 type Emit struct {
 	// TargetID is the ID of the receiving execution, or empty if there is none.
 	TargetID string
-	// Event is encoded by Config.Codec, even if nil; a json.RawMessage is stored unchanged. JSON that
-	// contains invalid UTF-8 is rejected; see also Config.StrictJSON.
+	// Event is encoded by Config.Codec, even if nil; a json.RawMessage is stored unchanged, apart from
+	// leading whitespace. A value whose JSON would lose data is rejected with ErrInvalid; see docs/values.md.
 	Event any
 }
 
@@ -126,6 +126,9 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 			return nil, err
 		}
 	}
+	if s.usesJSON {
+		c.Data = markSnapshotIntegers(c.Data, h, exe)
+	}
 	c.Carried = s.encodeMetadata(ctx, c)
 	size := c.Size()
 	if size > maxDocumentBytes && c.Carried != "" {
@@ -169,7 +172,7 @@ func (s *Store) addEmitsToCommit(c *document.Contents, emits []Emit) error {
 		c.Emits = make([]document.Emit, 0, len(emits))
 	}
 	for i, emit := range emits {
-		e, err := s.encodeEvent(c.ID, emit.Event)
+		e, err := s.encodeEvent(".Event", emit.Event, nil)
 		if err == nil {
 			err = validateOptionalText(".TargetID", emit.TargetID)
 		}
@@ -182,15 +185,19 @@ func (s *Store) addEmitsToCommit(c *document.Contents, emits []Emit) error {
 	return nil
 }
 
-func (s *Store) encodeEvent(id string, event any) (document.Emit, error) {
+// encodeEvent encodes an event, or a value of package flow. For field and readAs, see encodeWithCodec.
+func (s *Store) encodeEvent(field string, event any, readAs reflect.Type) (e document.Emit, err error) {
 	if raw, ok := event.(json.RawMessage); ok {
-		if !json.Valid(raw) {
-			return document.Emit{}, invalidFieldError(".Event", "is a json.RawMessage with invalid JSON")
-		}
-		return document.Emit{Event: bytes.Clone(raw), IsJSON: true}, s.validateEncodedJSON(id, ".Event", raw, raw)
+		e = document.Emit{Event: bytes.Clone(raw), IsJSON: true}
+		err = toValidationError(field, codec.CheckRawJSON(raw))
+	} else {
+		e.IsJSON = s.usesJSON
+		e.Event, err = s.encodeWithCodec(field, event, readAs)
 	}
-	data, err := s.encodeWithCodec(id, ".Event", event)
-	return document.Emit{Event: data, IsJSON: s.usesJSON}, err
+	if e.IsJSON {
+		e.Event = codec.MarkIntegers(e.Event, event)
+	}
+	return e, err
 }
 
 func addSpawnsToCommit(c *document.Contents, spawns []Spawn) error {
@@ -198,7 +205,8 @@ func addSpawnsToCommit(c *document.Contents, spawns []Spawn) error {
 		c.Spawns = make([]document.Spawn, 0, len(spawns))
 	}
 	for i, spawn := range spawns {
-		input, err := encodeAsBSON(".Input", spawn.Input)
+		input, err := codec.EncodeInput(spawn.Input)
+		err = toValidationError(".Input", err)
 		if err := cmp.Or(validateRequiredText(".ChildID", spawn.ChildID), validateOptionalText(".RootPath", spawn.RootPath), err); err != nil {
 			return prefixErrorFieldWithIndex("Changes.Spawns", i, err)
 		}
@@ -211,17 +219,8 @@ func addTraceToCommit(c *document.Contents, step any) (err error) {
 	if codec.IsNil(step) {
 		return nil
 	}
-	c.Trace, err = encodeAsBSON("Changes.Trace", step)
-	return err
-}
-
-// encodeAsBSON encodes a caller's value as a BSON document. field names the value in validation errors.
-func encodeAsBSON(field string, v any) (bson.Raw, error) {
-	doc, err := codec.EncodeDocument(v)
-	if encodeErr, ok := errors.AsType[*codec.EncodeError](err); ok {
-		return nil, &ValidationError{Field: field + encodeErr.Path, Reason: encodeErr.Reason, cause: encodeErr.Cause}
-	}
-	return doc, nil
+	c.Trace, err = codec.EncodeDocument(step)
+	return toValidationError("Changes.Trace", err)
 }
 
 // addTimersToCommit adds timer operations to a commit. The last operation on each timer path wins.

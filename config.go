@@ -40,10 +40,6 @@ type Config struct {
 	// Codec encodes and decodes snapshots and events. Nil means JSON, stored as text; the output of any other codec is
 	// stored as BSON binary.
 	Codec Codec
-	// StrictJSON makes Commit return ErrInvalid for JSON that some readers cannot load, such as a snapshot that does not
-	// decode back into its Go type. By default Commit stores such JSON and logs a warning. See
-	// docs/snapshots.md#json-that-cannot-be-read-back.
-	StrictJSON bool
 	// Clock is the store's time source. Nil means time.Now. While its time is outside the years 1 to 9999,
 	// calls that would store the time return ErrInvalid, and relays do not run.
 	Clock Clock

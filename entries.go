@@ -83,9 +83,10 @@ type Timer struct {
 }
 
 // Decode decodes the event into v, with JSON or Config.Codec, whichever encoded it. Returns ErrDamaged if the
-// event cannot be decoded.
+// event cannot be decoded. With JSON, that includes a field that seems to have been renamed; see
+// docs/values.md#changing-an-events-type. Return that error from a handler as it is, so that the relay retries the event.
 func (e OutboxEntry) Decode(v any) error {
-	unmarshal := codec.DecodeJSON
+	unmarshal := codec.DecodeEvent
 	if e.codec != nil {
 		unmarshal = e.codec.Unmarshal
 	}

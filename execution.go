@@ -42,7 +42,7 @@ type Header struct {
 	// Version counts commits; 0 means never stored. Only Commit and Load should change it.
 	Version int64 `json:"version" bson:"version"`
 
-	cache documentCache
+	cache documentCache `json:"-"`
 }
 
 // ExecutionHeader returns h. It gives code that accepts any Execution access to the embedded Header.

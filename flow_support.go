@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -169,19 +170,16 @@ func (f flowSupport) WithOpTimeout(ctx context.Context) (context.Context, contex
 	return f.withOpTimeout(ctx)
 }
 
-// Encode encodes v in the same way as an event. The parameter field names v in validation errors.
-func (f flowSupport) Encode(id, field string, v any) (data []byte, isJSON bool, err error) {
-	e, err := f.encodeEvent(id, v)
-	if invalid, ok := err.(*ValidationError); ok {
-		invalid.Field = field
-	}
+// Encode encodes v in the same way as an event. For field and readAs, see encodeWithCodec.
+func (f flowSupport) Encode(field string, v any, readAs reflect.Type) (data []byte, isJSON bool, err error) {
+	e, err := f.encodeEvent(field, v, readAs)
 	return e.Event, e.IsJSON, err
 }
 
-// Decode reverses Encode. Unlike the default Codec, it does not round a big integer that it decodes into an interface value.
+// Decode reverses Encode.
 func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
-	if isJSON || f.usesJSON {
-		return codec.UnmarshalJSON(data, v)
+	if isJSON {
+		return codec.DecodeJSON(data, v)
 	}
 	return f.cfg.Codec.Unmarshal(data, v)
 }

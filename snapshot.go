@@ -9,8 +9,6 @@ import (
 	"fmt"
 	"reflect"
 	"strconv"
-	"strings"
-	"sync"
 
 	"github.com/execstore/mongostore/internal/base/codec"
 	"github.com/execstore/mongostore/internal/base/jsonmerge"
@@ -23,97 +21,63 @@ import (
 // Equal values should encode to equal bytes. Otherwise the store cannot recognize a Commit that you repeat after
 // ErrUnknownOutcome, and returns a *ConflictError with Own set if the first call was applied.
 //
-// With the default JSON codec, a commit keeps stored fields that your Go type lacks, so that an old release of your
-// program does not erase the fields of a new one. With any other Codec, a commit stores exactly the codec's output. See
-// docs/snapshots.md.
+// The default JSON codec rejects a value that would lose data; see docs/values.md. With it, a commit also keeps stored
+// fields that your Go type lacks, so that an old release of your program does not erase the fields of a new one; see
+// docs/snapshots.md. With any other Codec, a commit stores exactly the codec's output.
 type Codec interface {
 	Marshal(v any) ([]byte, error)
 	Unmarshal(data []byte, v any) error
 }
 
-// jsonCodec writes compact JSON without escaping <, > or &, for compatibility with the Python library harel.
+// jsonCodec is the default Codec. A merge uses it to compare values; encodeWithCodec also checks the values that are stored.
 type jsonCodec struct{}
 
-func (jsonCodec) Marshal(v any) ([]byte, error) {
-	w := jsonWriterPool.Get().(*jsonWriter)
-	defer w.returnToPool()
-	if err := w.enc.Encode(v); err != nil {
-		return nil, err
-	}
-	return bytes.Clone(bytes.TrimSuffix(w.buf.Bytes(), []byte{'\n'})), nil
-}
-
+func (jsonCodec) Marshal(v any) ([]byte, error)      { return codec.EncodeJSONUnchecked(v) }
 func (jsonCodec) Unmarshal(data []byte, v any) error { return codec.DecodeJSON(data, v) }
 
-type jsonWriter struct {
-	buf bytes.Buffer
-	enc *json.Encoder
-}
-
-var jsonWriterPool = sync.Pool{New: func() any {
-	w := new(jsonWriter)
-	w.enc = json.NewEncoder(&w.buf)
-	w.enc.SetEscapeHTML(false)
-	return w
-}}
-
-const maxPooledBufferBytes = 1 << 20
-
-func (w *jsonWriter) returnToPool() {
-	if w.buf.Cap() > maxPooledBufferBytes {
-		return
+// encodeWithCodec encodes a snapshot or an event. field names v in validation errors. For readAs, see codec.EncodeJSON.
+func (s *Store) encodeWithCodec(field string, v any, readAs reflect.Type) ([]byte, error) {
+	if s.usesJSON {
+		data, err := codec.EncodeJSON(v, readAs)
+		return data, toValidationError(field, err)
 	}
-	w.buf.Reset()
-	jsonWriterPool.Put(w)
-}
-
-// encodeWithCodec encodes the snapshot or an event of execution id, and validates the result if it is JSON.
-func (s *Store) encodeWithCodec(id, field string, v any) ([]byte, error) {
 	data, err := s.cfg.Codec.Marshal(v)
 	if err != nil {
 		return nil, &ValidationError{Field: field, Reason: "cannot be encoded: " + err.Error(), cause: err}
 	}
-	if !s.usesJSON {
-		return bytes.Clone(data), nil // the codec may reuse its buffer, and the commit may be resent later
-	}
-	return data, s.validateEncodedJSON(id, field, data, v)
+	return bytes.Clone(data), nil // the codec may reuse its buffer, and the commit may be resent later
 }
 
-// validateEncodedJSON returns an error if encoding v as JSON lost data or produced undecodable text.
-func (s *Store) validateEncodedJSON(id, field string, text []byte, v any) error {
-	switch reason := codec.JSONTextProblem(text, v); reason {
-	case "":
-		return nil
-	case codec.LoneSurrogateReason:
-		return s.rejectOrLogJSONProblem(id, &ValidationError{Field: field, Reason: reason})
-	default:
-		return invalidFieldError(field, reason)
+// toValidationError converts a *codec.EncodeError about the value that field names. err may be nil.
+func toValidationError(field string, err error) error {
+	if encodeErr, ok := errors.AsType[*codec.EncodeError](err); ok {
+		return &ValidationError{Field: field + encodeErr.Path, Reason: encodeErr.Reason, cause: encodeErr.Cause}
 	}
-}
-
-func (s *Store) rejectOrLogJSONProblem(id string, problem *ValidationError) error {
-	if s.cfg.StrictJSON {
-		return problem
-	}
-	s.rateLimitedLog.Warn("mongostore: committing JSON that this Go type or a parser in another language may fail to load; set Config.StrictJSON to reject it",
-		"execution", id, "field", strings.TrimPrefix(problem.Field, "."), "reason", problem.Reason)
-	return nil
+	return err
 }
 
 // encodeSnapshot encodes exe with the version that it will have after the commit.
 func (s *Store) encodeSnapshot(h *Header, exe Execution) ([]byte, error) {
-	data, err := func() ([]byte, error) {
-		h.Version++
-		defer func() { h.Version-- }() // deferred in case the codec panics
-		return s.encodeWithCodec(h.ID, "Execution", exe)
-	}()
-	if err != nil || !s.usesJSON {
-		return data, err
+	h.Version++
+	defer func() { h.Version-- }() // deferred in case the codec panics
+	data, err := s.encodeWithCodec("Execution", exe, reflect.TypeOf(exe).Elem())
+	if err == nil && s.usesJSON && !isJSONObjectOrHasUnmarshaler(exe, data) {
+		return nil, invalidFieldError("Execution", fmt.Sprintf("has type %T, whose JSON is not an object; add an UnmarshalJSON method", exe))
 	}
-	if problem := validateSnapshotDecodable(exe, data); problem != nil {
-		return data, s.rejectOrLogJSONProblem(h.ID, problem)
+	return data, err
+}
+
+// markSnapshotIntegers records which big numbers are integers; see codec.MarkIntegers. It skips that work if neither exe nor the earlier
+// writer can have had a number in an interface.
+func markSnapshotIntegers(data []byte, h *Header, exe Execution) []byte {
+	var stored []byte
+	if cached := h.cachedSnapshot(); cached != nil {
+		stored = cached.text
 	}
-	return data, nil
+	if !codec.HoldsInterface(reflect.TypeOf(exe)) && len(codec.WithoutMarks(stored)) == len(stored) {
+		return data
+	}
+	return codec.MarkMergedIntegers(data, exe, stored)
 }
 
 // keepUnknownJSONMembers stops an older release of a program from erasing JSON fields that a newer release
@@ -130,7 +94,7 @@ func (s *Store) keepUnknownJSONMembers(ctx context.Context, c *document.Contents
 		return nil
 	}
 	own := c.Data
-	c.Data = jsonmerge.Merge(codec.ToCurrentForm(stored.text, reflect.TypeOf(exe)), own, jsonMergeTypeOf(exe))
+	c.Data = jsonmerge.Merge(codec.ToCurrentForm(codec.WithoutMarks(stored.text), reflect.TypeOf(exe)), own, jsonMergeTypeOf(exe))
 	if !bytes.Equal(c.Data, own) {
 		keepSearchLabelsOfNewerRelease(c, h, exe, own)
 	}
@@ -197,26 +161,6 @@ var headerJSONKeys = func() (keys []string) {
 	return keys
 }()
 
-func validateSnapshotDecodable(exe Execution, text []byte) *ValidationError {
-	v := reflect.ValueOf(exe).Elem()
-	if isJSONObjectOrHasUnmarshaler(exe, text) && !codec.MayFailToDecode(v) {
-		return nil
-	}
-	decoded := reflect.New(v.Type()).Interface().(Execution)
-	err := decodeJSONSnapshot(text, decoded)
-	if err == nil {
-		return nil
-	}
-	field := "Execution"
-	var typeErr *json.UnmarshalTypeError
-	if errors.As(err, &typeErr) && typeErr.Field != "" {
-		field += "." + typeErr.Field
-	}
-	return &ValidationError{Field: field, Reason: fmt.Sprintf(
-		"encodes to JSON that cannot be decoded back into %T: %s (add an UnmarshalJSON method to the field's type or an enclosing type)", exe, describeTypeMismatch(err),
-	), cause: err}
-}
-
 func decodeJSONSnapshot(text []byte, exe Execution) error {
 	if !isJSONObjectOrHasUnmarshaler(exe, text) {
 		return errNotJSONObject
@@ -229,7 +173,7 @@ var errNotJSONObject = errors.New("is not a JSON object")
 // isJSONObjectOrHasUnmarshaler reports whether text is a JSON object, or the execution's type has its own
 // UnmarshalJSON. Callers reject all other text, because JSON null would silently decode to a zero value.
 func isJSONObjectOrHasUnmarshaler(exe Execution, text []byte) bool {
-	return bytes.HasPrefix(bytes.TrimLeft(text, " \t\r\n"), []byte{'{'}) || codec.HasJSONUnmarshaler(reflect.TypeOf(exe))
+	return bytes.HasPrefix(codec.WithoutMarks(text), []byte{'{'}) || codec.HasJSONUnmarshaler(reflect.TypeOf(exe))
 }
 
 // newDecodeError returns the error for a stored field that cannot be decoded into v. If the field is valid

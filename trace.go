@@ -41,9 +41,9 @@ func (s *Store) AppendTrace(ctx context.Context, id string, step any) error {
 	if codec.IsNil(step) {
 		return invalidFieldError("step", "must not be nil")
 	}
-	doc, err := encodeAsBSON("step", step)
+	doc, err := codec.EncodeDocument(step)
 	if err != nil {
-		return err
+		return toValidationError("step", err)
 	}
 	if given, err := doc.LookupErr("index"); err == nil && !isValidStepIndex(given) {
 		return invalidFieldError("step.index", "must be an integer from 0 to 2^53-1")

@@ -2,7 +2,7 @@ version: 2
 updates:
   # The other modules build with the library's working tree, so one pull request must update them all.
   - package-ecosystem: gomod
-    directories: [/, /otelmongostore, /bench, /bench/peers, /tests/browser]
+    directories: [/, /otelmongostore, /bench, /bench/peers, /tests/browser, /tests/values]
     schedule:
       interval: monthly
     groups:

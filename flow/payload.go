@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"bytes"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -24,9 +23,9 @@ const (
 	maxUnreadSignals      = 1000
 )
 
-// encode encodes v with Config.Codec, for the run with the given ID. An error matches ErrInvalid, and its Field is the argument field, such
-// as "result".
-func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err error) {
+// encode encodes v with Config.Codec. readAs is the type into which the engine will decode it, or nil if the receiver chooses the type. An
+// error matches ErrInvalid, and its Field begins with the argument field, such as "result".
+func (e *Engine) encode(field string, v any, readAs reflect.Type, maxBytes int) (_ payload, err error) {
 	defer func() {
 		if p := recover(); p != nil { // a step that panics is retried, so a panic in the codec would repeat a successful step forever
 			err = invalid(field, fmt.Sprintf("cannot be encoded: panic: %v", p))
@@ -34,25 +33,29 @@ func (e *Engine) encode(id, field string, v any, maxBytes int) (_ payload, err e
 	}()
 	if raw, ok := v.(json.RawMessage); ok && raw == nil { // encoding/json also treats a nil RawMessage as null
 		v = json.RawMessage("null")
+	} else if ok {
+		v = json.RawMessage(codec.WithoutMarks(raw))
 	}
-	data, isJSON, err := e.userStore.Encode(id, field, v)
+	data, isJSON, err := e.userStore.Encode(field, v, readAs)
+	p := payload{Binary: data}
+	if isJSON {
+		p = payload{JSON: string(data)}
+	} else if data == nil {
+		p.Binary = []byte{}
+	}
 	switch {
 	case err != nil:
 		return payload{}, err
-	case len(data) > maxBytes:
-		reason := fmt.Sprintf("has %d bytes when encoded; the limit is %d", len(data), maxBytes)
+	case p.Size() > maxBytes:
+		reason := fmt.Sprintf("has %d bytes when encoded; the limit is %d", p.Size(), maxBytes)
 		return payload{}, fmt.Errorf("%w (%w)", invalid(field, reason), mongostore.ErrTooLarge)
-	case isJSON:
-		return payload{JSON: string(codec.MarkIntegers(data, v))}, nil
-	case data == nil:
-		data = []byte{}
 	}
-	return payload{Binary: data}, nil
+	return p, nil
 }
 
 // encodeAs is like encode, but also rejects a value that cannot be decoded into a T again.
 func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payload, err error) {
-	p, err := e.encode(id, field, v, maxBytes)
+	p, err := e.encode(field, v, reflect.TypeFor[T](), maxBytes)
 	if err != nil {
 		return payload{}, err
 	}
@@ -65,8 +68,8 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 	if err != nil {
 		return payload{}, invalid(field, err.Error())
 	}
-	if codec.HoldsInterface(reflect.TypeFor[T]()) {
-		if err := rejectRoundedIntegers(field, v, p, func() any { return decoded }); err != nil {
+	if p.JSON == "" && codec.HoldsInterface(reflect.TypeFor[T]()) {
+		if err := rejectRoundedIntegers(field, v, func() any { return decoded }); err != nil {
 			return payload{}, err
 		}
 	}
@@ -77,14 +80,14 @@ func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
 	return encodeAs[In](e, id, "in", in, maxInputOrResultBytes)
 }
 
-// encodeUntyped encodes a signal or a stream item, and rejects a large integer that decoding would round to a float64. The type that the
-// receiver will decode into is unknown here, so the check decodes into v's own type, if that is possible.
+// encodeUntyped encodes a value, such as a signal, whose receiver chooses the type. To check a custom codec for rounded integers, it
+// decodes into v's own type, if that is possible.
 func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
-	p, err := e.encode(id, field, v, maxBytes)
-	if err != nil || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
+	p, err := e.encode(field, v, nil, maxBytes)
+	if err != nil || p.JSON != "" || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
 		return p, err
 	}
-	return p, rejectRoundedIntegers(field, v, p, func() any {
+	return p, rejectRoundedIntegers(field, v, func() any {
 		defer func() { _ = recover() }() // ignore a panic in the decoder, because a type that is only sent need not be decodable
 		decoded := reflect.New(reflect.TypeOf(v)).Interface()
 		if e.decode(p, decoded) != nil {
@@ -94,15 +97,10 @@ func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, 
 	})
 }
 
-// rejectRoundedIntegers returns an error if decoding p, the encoding of v, rounds an integer. The error omits the integer's value, which
-// may be secret: errors are stored as plain text even if Config.Codec encrypts payloads.
-func rejectRoundedIntegers(field string, v any, p payload, decode func() any) error {
-	var text []byte
-	if p.JSON != "" {
-		text = []byte(p.JSON)
-	}
-	if path, found := codec.FindRoundedInteger(v, text, decode); found {
-		return invalid(field, fmt.Sprintf("the integer at %s%s would be rounded to a float64 when decoded; use a string or a field of an integer type", field, path))
+// rejectRoundedIntegers returns an error if a custom codec rounds an integer in v. The default codec makes that check itself.
+func rejectRoundedIntegers(field string, v any, decode func() any) error {
+	if rounded, ok := errors.AsType[*codec.EncodeError](codec.CheckIntegersAreKept(v, nil, decode)); ok {
+		return invalid(field+rounded.Path, rounded.Reason)
 	}
 	return nil
 }
@@ -142,7 +140,6 @@ func isSmallerWhenPacked(p payload) bool {
 	for _, char := range []string{`"`, `\`, "\t", "\r", "\n"} {
 		escaped += strings.Count(p.JSON, char)
 	}
-	escaped += 3 * (strings.Count(p.JSON, "\u2028") + strings.Count(p.JSON, "\u2029"))
 	return escaped > base64.StdEncoding.EncodedLen(len(p.JSON))+len(`,"is_json":true`)
 }
 
@@ -205,10 +202,7 @@ func (r *run) packIfNearlyFull() {
 		!isSmallerWhenPacked(r.Input) && !isSmallerWhenPacked(r.FirstInput) {
 		return
 	}
-	var snapshot bytes.Buffer
-	encoder := json.NewEncoder(&snapshot)
-	encoder.SetEscapeHTML(false)
-	if encoder.Encode(r) == nil && snapshot.Len() > maxUnpackedSnapshotBytes {
+	if snapshot, _ := codec.EncodeJSONUnchecked(r); len(snapshot) > maxUnpackedSnapshotBytes {
 		r.packPayloads()
 	}
 }

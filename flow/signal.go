@@ -204,7 +204,7 @@ func (readerOf[T]) readPart(a *activation, p payload) payload {
 	if err != nil {
 		return payload{}
 	}
-	part, err := a.encode(a.initial.ID, "payload", v, maxReadPartBytes)
+	part, err := a.encode("payload", v, nil, maxReadPartBytes)
 	if err != nil { // a type that is only received need not be encodable
 		return payload{}
 	}

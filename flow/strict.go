@@ -426,13 +426,18 @@ func findLostMember[T any](a *activation, stored payload, decoded T) (path strin
 		return "", false, fmt.Errorf("cannot be encoded again as %v: %w", reflect.TypeFor[T](), err)
 	}
 	path, isLost = codec.FindLostMember(before, after, reflect.TypeFor[T]())
+	if isLost && unpackPayload(stored).JSON != "" { // an older value may be stored without calling the marshalers that have pointer receivers
+		if older, err := json.Marshal(decoded); err == nil {
+			_, isLost = codec.FindLostMember(before, older, reflect.TypeFor[T]())
+		}
+	}
 	return path, isLost, nil
 }
 
 // toComparableJSON returns a stored value and the encoding of its decoded form. after is nil if the value has no members to compare.
 func (a *activation) toComparableJSON(stored payload, decoded any) (before, after []byte, err error) {
 	if strings.Contains(stored.JSON, "{") {
-		after, err = json.Marshal(decoded)
+		after, err = codec.EncodeJSONUnchecked(decoded)
 		return []byte(stored.JSON), after, err
 	}
 	if stored.JSON != "" {
@@ -440,7 +445,7 @@ func (a *activation) toComparableJSON(stored payload, decoded any) (before, afte
 	}
 	before = a.toGenericJSON(stored)
 	if bytes.ContainsRune(before, '{') {
-		stored, err = a.encode(a.initial.ID, "value", decoded, math.MaxInt)
+		stored, err = a.encode("value", decoded, nil, math.MaxInt)
 		after = a.toGenericJSON(stored)
 	}
 	return before, after, err

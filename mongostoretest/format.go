@@ -36,7 +36,7 @@ func formatValue(v any) string {
 }
 
 func jsonOrErrorText(v any) string {
-	text, err := json.Marshal(v)
+	text, err := codec.EncodeJSONUnchecked(v)
 	if err != nil {
 		return err.Error()
 	}

@@ -50,6 +50,7 @@ func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 
 type appendOptions struct {
 	isStrict  bool // reject any duplicate ID with a different payload
+	isTyped   bool // the handlers decode each payload into its own type
 	hasNewIDs bool // the IDs have just been generated, so plain inserts suffice, which cost less than upserts
 }
 
@@ -63,7 +64,7 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendO
 		return err
 	}
 	now := s.now()
-	entries, err := encodeMessages(msgs, now, opts.isStrict)
+	entries, err := encodeMessages(msgs, now, opts)
 	if err != nil {
 		return err
 	}

@@ -240,17 +240,34 @@ var busTests = tests{
 		require.Equal(t, &shipped{"o-1"}, <-got)
 	},
 
-	"UndecodablePayloadIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, outbox.BusConfig{})
+	"EventThatAnOldProcessCannotDecodeWaitsForANewOneInOrder": func(t *testing.T, b *bundle) {
+		old := b.newBus(t, outbox.BusConfig{})
 		var got recorder
-		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{MaxAttempts: -1})
-		bad := outbox.Message{ID: "bad", Type: "placed", Key: "k", Payload: map[string]any{"order": 7}, Handlers: []string{"h"}}
-		good := outbox.Message{ID: "good", Type: "placed", Key: "k", Payload: map[string]any{"order": "o-1", "more": 1}, Handlers: []string{"h"}}
-		b.append(t, bad, good)
-		require.Equal(t, 1, drain(t, bus))
-		require.Equal(t, []string{"o-1"}, got.list())
-		require.Equal(t, "dead", b.status(t, "h:bad"))
-		require.Contains(t, b.doc(t, "h:bad").Lookup("last_error").StringValue(), "decode the payload")
+		for id, c := range map[string]struct {
+			typ, payload, wantError string
+		}{
+			"changed-type":  {"placed", `{"order":7}`, "decode the payload"},
+			"renamed-field": {"placed", `{"number":"o-1"}`, `has ["number"], which outbox_test.placed does not read, and lacks ["order"]`},
+			"renamed-type":  {"placed.v2", `{"order":"o-1"}`, `the event is a "placed.v2"`},
+		} {
+			subscribe(t, old, id, got.handle, outbox.SubscribeOptions{Backoff: func(int) time.Duration { return time.Minute }})
+			b.append(t,
+				outbox.Message{ID: id, Type: c.typ, Key: id, Payload: json.RawMessage(c.payload), Handlers: []string{id}},
+				outbox.Message{ID: id + "-next", Type: "placed", Key: id, Payload: placed{Order: "o-2"}, Handlers: []string{id}})
+			require.Zero(t, drain(t, old))
+			require.Contains(t, b.doc(t, id+":"+id).Lookup("last_error").StringValue(), c.wantError)
+			require.Equal(t, "pending", b.status(t, id+":"+id))
+		}
+		require.Empty(t, got.list())
+
+		upgraded := b.newBus(t, outbox.BusConfig{})
+		require.NoError(t, outbox.Subscribe(upgraded, "renamed-field", func(_ context.Context, e outbox.Event[renamedPlaced]) error {
+			got.add(e.Payload.Number + e.Payload.Order)
+			return nil
+		}, outbox.SubscribeOptions{}))
+		b.clock.Advance(time.Minute)
+		require.Equal(t, 2, drain(t, upgraded))
+		require.Equal(t, []string{"o-1", "o-2"}, got.list())
 	},
 
 	"EventOfAnotherGoVersionIsTheSameEvent": func(t *testing.T, b *bundle) {

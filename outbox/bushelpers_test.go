@@ -29,6 +29,14 @@ type placed struct {
 
 func (placed) EventType() string { return "placed" }
 
+// renamedPlaced reads the old and the new name of a field.
+type renamedPlaced struct {
+	Number string `json:"number,omitzero"`
+	Order  string `json:"order,omitzero"`
+}
+
+func (renamedPlaced) EventType() string { return "placed" }
+
 // shipped is a second event type, whose payload is a pointer.
 type shipped struct {
 	Order string `json:"order"`

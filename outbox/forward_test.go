@@ -79,7 +79,6 @@ var forwardTests = tests{
 		bus := b.newBus(t, outbox.BusConfig{})
 		subscribe(t, bus, "h", noopHandler[placed], outbox.SubscribeOptions{})
 		for name, err := range map[string]error{
-			"no subscriber": bus.Forward(constantType("unknown"))(t.Context(), emitted("x-1", 1, `{}`)),
 			"invalid JSON":  bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, `{`)),
 			"empty event":   bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, ``)),
 			"two values":    bus.Forward(constantType("placed"))(t.Context(), emitted("x-1", 1, `{} {}`)),
@@ -88,6 +87,12 @@ var forwardTests = tests{
 			require.ErrorIs(t, err, mongostore.ErrInvalid, name)
 			require.True(t, b.isPermanent(t, err), name)
 		}
+	},
+
+	"TypeWithoutSubscribersIsRetried": func(t *testing.T, b *bundle) {
+		err := b.newBus(t, outbox.BusConfig{}).Forward(constantType("unknown"))(t.Context(), emitted("x-1", 1, `{}`))
+		require.ErrorIs(t, err, mongostore.ErrInvalid)
+		require.False(t, b.isPermanent(t, err))
 	},
 
 	"CancellationIsNotPermanent": func(t *testing.T, b *bundle) {
@@ -123,18 +128,22 @@ var forwardTests = tests{
 		x := &execution{Header: mongostore.Header{ID: "x-1", Status: "NEW"}}
 		for i := range 3 {
 			_, err = executions.Commit(t.Context(), x, mongostore.Changes{Emits: []mongostore.Emit{
-				{TargetID: "placed", Event: placed{Order: fmt.Sprint(i)}}, {Event: placed{Order: "not for the bus"}}, {TargetID: "unknown", Event: placed{}},
+				{TargetID: "placed", Event: placed{Order: fmt.Sprint(i)}}, {Event: placed{Order: "not for the bus"}},
 			}})
 			require.NoError(t, err)
 		}
+		_, err = executions.Commit(t.Context(), x, mongostore.Changes{Emits: []mongostore.Emit{
+			{TargetID: "unknown", Event: placed{}}, {TargetID: "placed", Event: placed{Order: "later"}},
+		}})
+		require.NoError(t, err)
 		n, err := relay.Drain(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, 6, n, "entries without a subscriber are dead-lettered")
+		require.Equal(t, 6, n, "an entry without a subscriber waits for a retry, and the next entry waits for it")
 		require.Equal(t, 3, drain(t, bus))
 		require.Equal(t, []string{"0map[request:r]", "1map[request:r]", "2map[request:r]"}, got.list())
 		letters, err := executions.DeadLetters(t.Context(), mongostore.DeadLetterOptions{})
 		require.NoError(t, err)
-		require.Len(t, letters.Items, 3)
+		require.Empty(t, letters.Items)
 	},
 
 	"ExecutionCommitAndAppendAreAtomic": func(t *testing.T, b *bundle) {

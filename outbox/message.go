@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -29,8 +28,8 @@ type Message struct {
 	// Key is the ordering key: each handler receives events with the same key in commit order. Events with an
 	// empty Key are unordered.
 	Key string
-	// Payload is stored as JSON text. A json.RawMessage is stored unchanged except for white space. In a
-	// Delivery, Payload is always a json.RawMessage.
+	// Payload is stored as JSON text, which must not lose data; see docs/values.md. A json.RawMessage is stored
+	// unchanged except for white space. In a Delivery, Payload is always a json.RawMessage.
 	Payload any
 	// Headers are stored as JSON text. In a Delivery, numbers are json.Number, so no precision is lost.
 	Headers map[string]any
@@ -61,13 +60,13 @@ type encodedMessage struct {
 
 // encodeMessages validates and encodes messages. Messages that share an ID are merged into the first, which
 // gets the handlers of all of them.
-func encodeMessages(msgs []Message, now time.Time, strict bool) ([]encodedMessage, error) {
+func encodeMessages(msgs []Message, now time.Time, opts appendOptions) ([]encodedMessage, error) {
 	entries := make([]encodedMessage, 0, len(msgs))
 	indexByID := make(map[string]int, len(msgs))
 	for i, m := range msgs {
-		e, err := m.encode(now)
+		e, err := m.encode(now, opts.isTyped)
 		e.indexInAppendCall = i
-		e.rejectPayloadMismatch = strict
+		e.rejectPayloadMismatch = opts.isStrict
 		index, duplicate := indexByID[m.ID]
 		if err == nil && duplicate {
 			err = entries[index].mergeDuplicate(e)
@@ -83,13 +82,13 @@ func encodeMessages(msgs []Message, now time.Time, strict bool) ([]encodedMessag
 	return entries, nil
 }
 
-func (m Message) encode(now time.Time) (encodedMessage, error) {
+func (m Message) encode(now time.Time, isTyped bool) (encodedMessage, error) {
 	if err := m.validate(); err != nil {
 		return encodedMessage{}, err
 	}
-	payload, err := encodeJSON(m.Payload)
+	payload, err := encodeJSON("Payload", m.Payload, isTyped)
 	if err != nil {
-		return encodedMessage{}, invalid("Payload", err.Error())
+		return encodedMessage{}, err
 	}
 	doc := kv("_id", m.ID, "type", m.Type)
 	if m.Key != "" {
@@ -98,9 +97,9 @@ func (m Message) encode(now time.Time) (encodedMessage, error) {
 	doc = append(doc, kv("payload", payload)...)
 	largest := "Payload"
 	if len(m.Headers) > 0 {
-		headers, err := encodeJSON(m.Headers)
+		headers, err := encodeJSON("Headers", m.Headers, false)
 		if err != nil {
-			return encodedMessage{}, invalid("Headers", err.Error())
+			return encodedMessage{}, err
 		}
 		doc = append(doc, kv("headers", headers)...)
 		if len(headers) > len(payload) {
@@ -232,23 +231,27 @@ func validateText(field, s string, minLen, maxLen int) error {
 	return nil
 }
 
-// encodeJSON returns v as compact JSON without HTML escaping. It rejects invalid UTF-8, unpaired surrogates, and nesting
-// that is too deep to decode.
-func encodeJSON(v any) (string, error) {
-	var buf bytes.Buffer
-	enc := json.NewEncoder(&buf)
-	enc.SetEscapeHTML(false)
-	// From Go 1.27, the encoder would escape U+2028 and U+2029 in a RawMessage, which must stay unchanged.
-	if raw, ok := v.(json.RawMessage); !ok || json.Compact(&buf, raw) != nil {
-		if err := enc.Encode(v); err != nil {
-			return "", err
-		}
+// forwardedJSON is an execution's event, whose big integers are already marked.
+type forwardedJSON []byte
+
+// encodeJSON returns the JSON of the Message's field. If isTyped is set, a handler will decode it into v's own type.
+func encodeJSON(field string, v any, isTyped bool) (string, error) {
+	var readAs reflect.Type
+	if isTyped {
+		readAs = reflect.TypeOf(v)
 	}
-	text := bytes.TrimSuffix(buf.Bytes(), []byte{'\n'})
-	if reason := codec.JSONTextProblem(text, v); reason != "" {
-		return "", errors.New(reason)
+	forwarded, isForwarded := v.(forwardedJSON)
+	if isForwarded {
+		v = json.RawMessage(forwarded)
 	}
-	return string(text), nil
+	text, err := codec.EncodeJSON(v, readAs)
+	if encodeErr, ok := errors.AsType[*codec.EncodeError](err); ok {
+		return "", invalid(field+encodeErr.Path, encodeErr.Reason)
+	}
+	if isForwarded {
+		return string(codec.MarkMergedIntegers(text, nil, forwarded)), nil
+	}
+	return string(codec.MarkIntegers(text, v)), nil
 }
 
 // equalJSON reports whether two JSON texts are equal, ignoring the order of object members.

@@ -3,7 +3,6 @@ package outbox
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -33,8 +32,8 @@ type PublishOptions struct {
 // fails, return its error from the transaction's callback.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid if a
-// payload's type has no subscriber, opts.ID is set for more than one payload, or a payload is nil or cannot
-// be encoded as JSON. Other errors are those of Store.Append.
+// payload's type has no subscriber, opts.ID is set for more than one payload, or a payload is nil or would
+// not arrive whole as JSON (see docs/values.md). Other errors are those of Store.Append.
 func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) error {
 	if len(ps) > 1 && opts.ID != "" {
 		return invalid("PublishOptions.ID", "must be empty when publishing more than one event")
@@ -54,7 +53,7 @@ func (b *Bus) Publish(ctx context.Context, opts PublishOptions, ps ...Payload) e
 			Headers: opts.Headers, Handlers: handlers, NotBefore: opts.NotBefore,
 		})
 	}
-	return b.store.appendMessages(ctx, msgs, appendOptions{isStrict: b.store.cfg.StrictAppend, hasNewIDs: opts.ID == ""})
+	return b.store.appendMessages(ctx, msgs, appendOptions{isStrict: b.store.cfg.StrictAppend, isTyped: true, hasNewIDs: opts.ID == ""})
 }
 
 func (b *Bus) subscribersOf(typ string) []string {
@@ -72,8 +71,9 @@ func (b *Bus) subscribersOf(typ string) []string {
 // ignores OutboxEntry.TargetID, which addresses an event to another execution. To deliver such events, write a handler that
 // sends them to their target and calls this handler for the rest.
 //
-// The handler returns a Permanent error if the type has no subscriber, the event is not valid JSON, or its type, key or
-// payload differs from that of a stored event with the same ID, regardless of Config.StrictAppend.
+// If the type has no subscriber, the handler returns ErrInvalid, and the relay retries the entry, so that a newer process can
+// publish it. The handler returns a Permanent error if the event is not valid JSON, or its type, key or payload differs from
+// that of a stored event with the same ID, regardless of Config.StrictAppend.
 //
 // See docs/outbox-reference.md#forwarding-events-from-executions.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
@@ -87,10 +87,10 @@ func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Cont
 		}
 		handlers := b.subscribersOf(t)
 		if len(handlers) == 0 {
-			return mongostore.Permanent(invalid("typ", "returned event type "+t+", which has no subscribers"))
+			return invalid("typ", "returned event type "+t+", which has no subscribers")
 		}
 		m := Message{
-			ID: e.EntryID(), Type: t, Key: e.ExecutionID, Payload: json.RawMessage(e.Event), Handlers: handlers, Headers: map[string]any{},
+			ID: e.EntryID(), Type: t, Key: e.ExecutionID, Payload: forwardedJSON(e.Event), Handlers: handlers, Headers: map[string]any{},
 		}
 		for name, text := range e.Carried() {
 			m.Headers[name] = text

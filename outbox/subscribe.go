@@ -50,7 +50,7 @@ type SubscribeOptions struct {
 	Transactional bool
 	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also GiveUpAfter. A process
 	// crash counts as a failure, but a graceful shutdown does not. The default is 10. If it is negative, only Permanent errors
-	// and undecodable events are dead-lettered. See docs/outbox-reference.md#counting-attempts.
+	// and damaged events are dead-lettered. See docs/outbox-reference.md#counting-attempts.
 	MaxAttempts int
 	// GiveUpAfter is the minimum time for which a failing delivery is retried, counted from the handler's first error. The
 	// delivery is dead-lettered once this time has passed and MaxAttempts is reached, or after MaxAttempts crashes in a row. A
@@ -100,6 +100,8 @@ type subscription struct {
 //   - Any other error schedules a retry, and later events with the same key wait for it. Use mongostore.RetryAfter to
 //     choose the delay.
 //
+// An event that does not decode into a T is retried in the same way; see docs/values.md#changing-an-events-type.
+//
 // h is called concurrently, but never for two events with the same key at once, across all processes. Its ctx is canceled
 // when the bus stops, or with cause ErrLeaseLost when the lease may have been lost.
 //
@@ -119,7 +121,7 @@ func Subscribe[T Payload](b *Bus, id string, h func(context.Context, Event[T]) e
 	if h != nil {
 		sub.handlerFunc = func(ctx context.Context, d *Delivery) error {
 			if d.Message.Type != typ { // the handler ID was subscribed to another type when the event was published
-				return mongostore.Permanent(fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ))
+				return fmt.Errorf("the event is a %q, and the handler is subscribed to %q", d.Message.Type, typ)
 			}
 			return decodeAndHandle(ctx, d, h)
 		}
@@ -155,8 +157,8 @@ func decodeAndHandle[T Payload](ctx context.Context, d *Delivery, h func(context
 		PublishedAt: d.publishedAt, Headers: d.Message.Headers,
 	}
 	payload, _ := d.Message.Payload.(json.RawMessage)
-	if err := codec.DecodeJSON(payload, &e.Payload); err != nil {
-		return mongostore.Permanent(fmt.Errorf("decode the payload into %T: %w", e.Payload, err))
+	if err := codec.DecodeEvent(payload, &e.Payload); err != nil {
+		return fmt.Errorf("decode the payload into %T: %w", e.Payload, err)
 	}
 	return h(ctx, e)
 }

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"reflect"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -30,7 +31,7 @@ type FlowSupport interface {
 	Find(ctx context.Context, q document.Query) ([]bson.Raw, error)
 	InstallPurgeHook(h hook.PurgeHook) hook.PurgeHook
 	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
-	Encode(id, field string, v any) (data []byte, isJSON bool, err error)
+	Encode(field string, v any, readAs reflect.Type) (data []byte, isJSON bool, err error)
 	Decode(data []byte, isJSON bool, v any) error
 	Carry(ctx context.Context, id string) map[string]string
 	ValidateLabels(field string, labels map[string]string) error

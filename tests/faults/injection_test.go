@@ -195,7 +195,7 @@ var loneSurrogate = json.RawMessage(`{"a":"\ud800"}`)
 func TestLoneSurrogateIsRejected(t *testing.T) {
 	t.Parallel()
 	client, name := mongotest.ReplicaSet(t).Database(t)
-	store, err := mongostore.New(client, mongostore.Config{Database: name, StrictJSON: true})
+	store, err := mongostore.New(client, mongostore.Config{Database: name})
 	require.NoError(t, err)
 	_, err = store.Commit(t.Context(), &counter{Header: mongostore.Header{ID: "x"}}, mongostore.Changes{Emits: []mongostore.Emit{{Event: loneSurrogate}}})
 	requireInvalid(t, err, "Changes.Emits[0].Event", string(loneSurrogate))

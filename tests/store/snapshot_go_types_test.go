@@ -15,13 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/base/codec"
 )
 
 // exerciseGoTypes checks execution types that hold more than plain data, such as locks and interfaces.
 func exerciseGoTypes(t *testing.T, h *harness) {
 	run(t, h.withoutIndexes, goTypeTests)
-	run(t, h.withoutIndexes, lenientTests)
+	run(t, h.withoutIndexes, wholeValueTests)
 }
 
 // lockingOrder is an order with synchronization primitives and cached values.
@@ -32,12 +31,12 @@ type lockingOrder struct {
 	parts   [2]struct{ mu sync.Mutex }
 	once    sync.Once
 	workers sync.WaitGroup
-	hits    atomic.Int64
-	logger  *slog.Logger
+	hits    atomic.Int64 `json:"-"`
+	logger  *slog.Logger `json:"-"`
 	sums    struct {
 		sync.Mutex
 		byItem map[string]int
-	}
+	} `json:"-"`
 }
 
 func (g *lockingOrder) lockAll() (unlock func()) {
@@ -133,33 +132,23 @@ type shapeCodec struct{}
 func (shapeCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (shapeCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
-// jsonErrorPath returns the path that encoding/json reports. From Go 1.27, it includes list indexes and map keys.
-func jsonErrorPath(go126, go127 string) string {
-	if codec.UsesJSONv2 {
-		return go127
-	}
-	return go126
-}
-
 var goTypeTests = tests{
-	"StrictJSONRejectsUndecodableValues": func(t *testing.T, b *bundle) {
-		b.store = b.newStore(t, strictJSON)
+	"RejectsUndecodableValues": func(t *testing.T, b *bundle) {
 		header := func(id string) mongostore.Header { return mongostore.Header{ID: id, Status: "NEW"} }
 		stored := &drawing{Header: header("o-1")}
 		b.commit(t, stored, mongostore.Changes{})
-		inner, pages := figure(square{1}), jsonErrorPath("Execution.pages", "Execution.pages.1.front")
+		inner := figure(square{1})
 		for field, change := range map[string]func(*drawing){
-			"Execution.shape": func(d *drawing) { d.Shape = square{2} },
-			pages:             func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
-			"Execution.err":   func(d *drawing) { d.Err = errors.New("boom") },
-			"Execution.price": func(d *drawing) { d.Price = &cents{5} },
+			"Execution.shape":          func(d *drawing) { d.Shape = square{2} },
+			"Execution.pages[1].front": func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
+			"Execution.err":            func(d *drawing) { d.Err = errors.New("boom") },
+			"Execution.price":          func(d *drawing) { d.Price = &cents{5} },
 		} {
 			for _, o := range []drawing{{Header: header("new")}, *stored} {
 				change(&o)
 				version := o.Version
 				_, err := b.store.Commit(t.Context(), &o, b.allChanges("ev-1"))
 				requireInvalid(t, err, field)
-				require.ErrorContains(t, err, "*store_test.drawing")
 				require.Equal(t, version, o.Version)
 			}
 		}
@@ -170,8 +159,7 @@ var goTypeTests = tests{
 		require.Zero(t, b.counter(t, "outbox"), "nothing was sent")
 	},
 
-	"StrictJSONAcceptsDecodableValues": func(t *testing.T, b *bundle) {
-		b.store = b.newStore(t, strictJSON)
+	"AcceptsDecodableValues": func(t *testing.T, b *bundle) {
 		header := mongostore.Header{ID: "o-1", Status: "NEW"}
 		o := &drawing{Header: header, Any: square{2}, Cache: square{3}, Pages: []map[string]*figure{{"front": nil}}}
 		b.commit(t, o, mongostore.Changes{})
@@ -194,9 +182,9 @@ var goTypeTests = tests{
 		require.NoError(t, b.store.Delete(t.Context(), "o-3", 1)) // the invariant check expects JSON objects
 
 		header.ID = "o-4"
-		other := b.newStore(t, func(c *mongostore.Config) { c.Codec, c.StrictJSON = shapeCodec{}, true })
+		other := b.newStore(t, func(c *mongostore.Config) { c.Codec = shapeCodec{} })
 		_, err := other.Commit(t.Context(), &drawing{Header: header, Shape: square{2}}, mongostore.Changes{})
-		require.NoError(t, err, "StrictJSON does not check a custom codec")
+		require.NoError(t, err, "the output of a custom codec is not checked")
 	},
 
 	"FieldKeepsItsValueInEveryGoVersion": func(t *testing.T, b *bundle) {
@@ -242,7 +230,7 @@ var goTypeTests = tests{
 		})
 		for data, wantText := range map[string]string{
 			`{"lines":[{"price":1},{"price":"5.50"}]}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: ` +
-				jsonErrorPath("lines.price", "lines.1.price") + " is string in JSON, but int in Go",
+				"lines.1.price is string in JSON, but int in Go",
 			`{"lines":{}}`:       `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: lines is object in JSON, but []store_test.line in Go`,
 			`{"due":"tomorrow"}`: `mongostore: execution "o-1": data: cannot be decoded into *store_test.invoice: parsing time`,
 		} {

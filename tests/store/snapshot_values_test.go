@@ -106,7 +106,6 @@ var valueTests = tests{
 	},
 
 	"WithInvalidUnicodeAreRejected": func(t *testing.T, b *bundle) {
-		b.store = b.newStore(t, strictJSON)
 		type state struct {
 			order
 			Any any `json:"any"`

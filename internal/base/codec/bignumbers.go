@@ -3,6 +3,7 @@ package codec
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"iter"
 	"math"
 	"math/big"
@@ -18,39 +19,35 @@ const (
 	minBigIntegerWidth = len(maxSmallLiteral)
 )
 
-// hasManyDigitsInARow reports whether text has enough consecutive digits to contain a big integer. It is much faster than parsing.
-func hasManyDigitsInARow(text []byte) bool {
-	digits := 0
-	for _, c := range text {
-		if c < '0' || c > '9' {
-			digits = 0
+// mayHaveBigInteger reports whether text has enough consecutive digits for a big integer, at a place where a number can begin. It is much
+// faster than parsing, because it reads only every 16th byte of most text.
+func mayHaveBigInteger(text []byte) bool {
+	isDigit := func(i int) bool { return i >= 0 && i < len(text) && text[i] >= '0' && text[i] <= '9' }
+	for i := minBigIntegerWidth - 1; i < len(text); i += minBigIntegerWidth {
+		if !isDigit(i) {
 			continue
 		}
-		digits++
-		if digits == minBigIntegerWidth {
+		start := i
+		for isDigit(start - 1) {
+			start--
+		}
+		for isDigit(i) {
+			i++
+		}
+		if i-start >= minBigIntegerWidth && (start == 0 || strings.IndexByte(":,[-"+jsonSpace, text[start-1]) >= 0) {
 			return true
 		}
 	}
 	return false
 }
 
-// numberLiterals yields the numbers of valid JSON text, in order.
-func numberLiterals(text []byte) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		for i := 0; i < len(text); i++ {
-			switch c := text[i]; {
-			case c == '"':
-				for i++; i < len(text) && text[i] != '"'; i++ {
-					if text[i] == '\\' {
-						i++
-					}
-				}
-			case c == '-' || c >= '0' && c <= '9':
-				end := len(text) - len(bytes.TrimLeft(text[i:], "0123456789+-.eE"))
-				if !yield(text[i:end]) {
-					return
-				}
-				i = end - 1
+// numberLiterals yields the numbers of JSON text, in order.
+func numberLiterals(text []byte) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		dec := jsontext.NewDecoder(bytes.NewBuffer(text), json.DefaultOptionsV1())
+		for token, err := dec.ReadToken(); err == nil; token, err = dec.ReadToken() {
+			if token.Kind() == jsontext.KindNumber && !yield(token.String()) {
+				return
 			}
 		}
 	}
@@ -101,7 +98,7 @@ func (n bigNumbers) add(v reflect.Value) {
 		n.addInteger(v.String())
 	case v.Type() == reflect.TypeFor[json.RawMessage]():
 		for literal := range numberLiterals(v.Bytes()) {
-			n.addInteger(string(literal))
+			n.addInteger(literal)
 		}
 	case v.Type() == reflect.TypeFor[big.Int]() && v.CanInterface():
 		integer := v.Interface().(big.Int)
@@ -115,10 +112,9 @@ func (n bigNumbers) add(v reflect.Value) {
 	case kind == reflect.Interface, kind == reflect.Pointer && n.visited.tryMarkVisited(v, 1):
 		n.add(v.Elem())
 	case kind == reflect.Struct:
-		for i := range v.NumField() {
-			if !isHiddenFromJSON(v.Type().Field(i)) {
-				n.add(v.Field(i))
-			}
+		for _, f := range layoutOf(v.Type()).current {
+			field, _ := v.FieldByIndexErr(f.index) // invalid behind a nil pointer
+			n.add(field)
 		}
 	case kind == reflect.Array, kind == reflect.Slice && v.Type().Elem().Kind() != reflect.Uint8 && n.visited.tryMarkVisited(v, v.Len()):
 		for i := range v.Len() {
@@ -135,4 +131,23 @@ func (n bigNumbers) addInteger(literal string) {
 	if isBigInteger(literal) {
 		n.integers[literal] = true
 	}
+}
+
+// visitedRefs keeps a search from looping on a cycle.
+type visitedRefs map[visitedRef]bool
+
+type visitedRef struct {
+	addr uintptr
+	len  int
+	typ  reflect.Type
+}
+
+// tryMarkVisited records the pointer, slice or map v. It returns false if v is nil or was already visited.
+func (w visitedRefs) tryMarkVisited(v reflect.Value, length int) bool {
+	p := visitedRef{addr: v.Pointer(), len: length, typ: v.Type()}
+	if v.IsNil() || w[p] {
+		return false
+	}
+	w[p] = true
+	return true
 }

@@ -15,7 +15,7 @@ import (
 // command that contains them.
 const maxDocumentDepth = 150
 
-// EncodeError explains why a value cannot be stored as a document.
+// EncodeError explains why a value cannot be stored.
 type EncodeError struct {
 	Path   string // the rejected field, such as .items[2].price; empty if the whole value is rejected
 	Reason string
@@ -29,8 +29,13 @@ func (r *EncodeError) Unwrap() error { return r.Cause }
 
 // EncodeDocument encodes a user's value as a document that the server and any driver can read. It uses bson
 // tags, falling back to json tags. It returns an *EncodeError if encoding fails or would lose data.
-func EncodeDocument(v any) (bson.Raw, error) {
-	doc, err := encodeWithoutValidation(v)
+func EncodeDocument(v any) (bson.Raw, error) { return encodeDocument(v, Registry) }
+
+// EncodeInput is like EncodeDocument, but also keeps the offset and the precision of each time.
+func EncodeInput(v any) (bson.Raw, error) { return encodeDocument(v, inputRegistry) }
+
+func encodeDocument(v any, registry *bson.Registry) (bson.Raw, error) {
+	doc, err := encodeWithoutValidation(v, registry)
 	if err != nil {
 		return nil, newEncodeError(err)
 	}

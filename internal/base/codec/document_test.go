@@ -58,7 +58,7 @@ func TestEncodingMatchesPlainDriver(t *testing.T) {
 		}{note: "the marshaler of Time panics"}, struct {
 			A int `bson:"x,omitempty" json:"y"`
 			B int `json:"-"`
-			c int
+			c int `json:"-"`
 		}{1, 2, 3},
 		price{Currency: "EUR"}, quantity{Unit: "kg"}, cached{"a", "A"}, &guarded{"a", locked, true}, &pointerMarshaler{5},
 		map[netip.Addr]int{netip.MustParseAddr("::1"): 1}, map[int]string{1: "a"}, &fs.PathError{Op: "open"}, (*amount)(nil), []any{nil, 1, "a", map[string]any{"b": int64(1)}},

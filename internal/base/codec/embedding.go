@@ -111,7 +111,7 @@ func JSONKey(f reflect.StructField) string {
 // inheritedMarshalMethod returns the name of a marshaling method that the struct gets from an embedded type,
 // or "". Such a method would ignore the struct's other fields.
 func inheritedMarshalMethod(st reflect.Type) string {
-	for _, m := range []method{marshalJSON, unmarshalJSON, marshalText, unmarshalText, marshalJSONTo, unmarshalJSONFrom} {
+	for _, m := range []*method{marshalJSON, unmarshalJSON, marshalText, unmarshalText, marshalJSONTo, unmarshalJSONFrom} {
 		if reflect.PointerTo(st).Implements(m.iface) && !declaresMethod(st, m.find) {
 			return m.name
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // encodeWithoutValidation encodes a user's value as a document, using bson tags and falling back to json tags.
-func encodeWithoutValidation(v any) (bson.Raw, error) {
+func encodeWithoutValidation(v any, registry *bson.Registry) (bson.Raw, error) {
 	if IsNil(v) {
 		return rawbson.Empty, nil
 	}
@@ -23,6 +23,7 @@ func encodeWithoutValidation(v any) (bson.Raw, error) {
 		return nil, fmt.Errorf("%T is not a document; use a struct, a map or a bson.D", v)
 	}
 	w := encoderPool.Get().(*pooledEncoder)
+	w.enc.SetRegistry(registry)
 	w.pathTracker.reset(w.docWriter)
 	if err := w.enc.Encode(v); err != nil {
 		return nil, &fieldPathError{w.pathTracker.currentFieldPath(), err} // do not return w to the pool: it may be in the middle of a document
@@ -55,7 +56,6 @@ var encoderPool = sync.Pool{New: func() any {
 	w := new(pooledEncoder)
 	w.docWriter = bson.NewDocumentWriter(&w.buf)
 	w.enc = bson.NewEncoder(&w.pathTracker)
-	w.enc.SetRegistry(Registry)
 	w.enc.UseJSONStructTags()
 	return w
 }}
@@ -68,13 +68,13 @@ func (w *pooledEncoder) returnToPool() {
 	encoderPool.Put(w)
 }
 
-// DecodeDocument decodes a document written by EncodeDocument into v.
+// DecodeDocument decodes a document written by EncodeDocument or EncodeInput into v.
 func DecodeDocument(doc bson.Raw, v any) error {
 	if doc == nil {
 		doc = rawbson.Empty
 	}
 	dec := bson.NewDecoder(bson.NewDocumentReader(bytes.NewReader(doc)))
-	dec.SetRegistry(Registry)
+	dec.SetRegistry(inputRegistry)
 	dec.UseJSONStructTags()
 	dec.DefaultDocumentMap()
 	return dec.Decode(v)

@@ -27,7 +27,6 @@ type (
 	selfEncoded struct {            // its tag is not for encoding/json
 		N int `json:"n,format:hex"`
 	}
-	escapesInvalid struct{ text string } // writes invalid UTF-8 as Go 1.26 does
 )
 
 func (c currency) MarshalText() ([]byte, error) { return []byte(strings.ToUpper(string(c))), nil }
@@ -39,9 +38,6 @@ func (k plainKey) MarshalText() ([]byte, error)     { return []byte(k), nil }
 func (d day) MarshalText() ([]byte, error)          { return []byte(d.Format(time.DateOnly)), nil }
 func (s selfEncoded) MarshalJSON() ([]byte, error)  { return json.Marshal(s.N) }
 func (s *selfEncoded) UnmarshalJSON(b []byte) error { return json.Unmarshal(b, &s.N) }
-func (e escapesInvalid) MarshalJSON() ([]byte, error) {
-	return []byte(`"` + strings.ToValidUTF8(e.text, `\ufffd`) + `"`), nil
-}
 
 // Go 1.26 ignores the tags that are not plain names.
 type (
@@ -98,22 +94,12 @@ type storedJSON struct {
 	go126, go127 string
 }
 
-// requireEncodes checks that this version of Go writes the recorded JSON, and returns it.
-func (s storedJSON) requireEncodes(t *testing.T) []byte {
+// requireEncodes checks that the encoder writes the recorded JSON of Go 1.27.
+func (s storedJSON) requireEncodes(t *testing.T) {
 	t.Helper()
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	require.NoError(t, encoder.Encode(s.value))
-	require.Equal(t, ifJSONv2(cmp.Or(s.go127, s.go126), s.go126)+"\n", text.String(), "%T", s.value)
-	return bytes.TrimSpace(text.Bytes())
-}
-
-func ifJSONv2(then, otherwise string) string {
-	if codec.UsesJSONv2 {
-		return then
-	}
-	return otherwise
+	text, err := codec.EncodeJSON(s.value, nil)
+	require.NoError(t, err, "%T", s.value)
+	require.Equal(t, cmp.Or(s.go127, s.go126), string(text), "%T", s.value)
 }
 
 // withTag returns a struct whose only field, F, has the given JSON tag and value.
@@ -131,10 +117,10 @@ var (
 	loopback = netip.IPv6Loopback()
 )
 
-func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
+func TestJSONOfEveryGoVersionIsRead(t *testing.T) {
 	t.Parallel()
 	for _, s := range []storedJSON{
-		{value: "<é\x00\b\uFFFD\u2028", go126: `"<é\u0000\b` + "\uFFFD" + `\u2028"`},
+		{"<é\x00\b\uFFFD\u2028", `"<é\u0000\b` + "\uFFFD" + `\u2028"`, `"<é\u0000\b` + "\uFFFD\u2028" + `"`},
 		{value: []float64{0.1, 1e20, 1e21, 1e-7, 5e-324}, go126: `[0.1,100000000000000000000,1e+21,1e-7,5e-324]`},
 		{value: []any{1.0, int64(math.MinInt64), uint64(math.MaxUint64), nil}, go126: `[1,-9223372036854775808,18446744073709551615,null]`},
 		{value: []json.Number{"1.0", "1E2"}, go126: `[1.0,1E2]`},
@@ -190,10 +176,10 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 		{[]validated{{1, price{2}, 3}}, `[{"ID":1,"Total":{"Price":2},"Tip":3}]`, `[{"ID":1,"Total":{"€":2},"€":3}]`},
 		{value: ownNames{1}, go126: `{"Price":1}`},
 	} {
-		require.Empty(t, codec.JSONTextProblem(s.requireEncodes(t), s.value), s.go126)
+		s.requireEncodes(t)
 		for _, text := range []string{s.go126, cmp.Or(s.go127, s.go126)} {
 			decoded := newOfSameType(s.value)
-			require.NoError(t, codec.UnmarshalJSON([]byte(text), decoded), text)
+			require.NoError(t, codec.DecodeJSON([]byte(text), decoded), text)
 			require.Equal(t, s.value, reflect.ValueOf(decoded).Elem().Interface(), text)
 		}
 	}
@@ -201,7 +187,7 @@ func TestEveryGoVersionReadsTheJSONOfTheOthers(t *testing.T) {
 
 func TestConversionChangesNothingElse(t *testing.T) {
 	t.Parallel()
-	names := strings.NewReplacer("OWN", ifJSONv2("€", "Price"), "OTHER", ifJSONv2("Price", "€"))
+	names := strings.NewReplacer("OWN", "€", "OTHER", "Price")
 	for text, want := range map[string]string{
 		"{\"a\":1e999 ,\n\"OTHER\" : 1}":     `{"a":1e999,"OWN":1}`,
 		`{"TAX":{"OTHER":1},"":{"OTHER":1}}`: `{"TAX":{"OWN":1},"":{"OTHER":1}}`,
@@ -256,9 +242,8 @@ func TestMemberThatCannotMoveIsKept(t *testing.T) {
 		At       Point `json:",embed"`
 		Own      ownNames
 	}
-	other := ifJSONv2("Price", "€")
 	for _, text := range []string{
-		`{"Own":{"Price":0}}`, `{"At":{"X":7}}`, `{"At":"text"}`, `{"From":{"unknown":1}}`, `{"∑":1}`, `{"` + other + `":"an earlier type"}`,
+		`{"Own":{"Price":0}}`, `{"At":{"X":7}}`, `{"At":"text"}`, `{"From":{"unknown":1}}`, `{"∑":1}`, `{"Price":"an earlier type"}`,
 	} {
 		require.Equal(t, text, string(codec.ToCurrentForm([]byte(text), reflect.TypeFor[order]())))
 	}
@@ -274,13 +259,8 @@ func TestNameOfAnotherFieldIsNotRenamed(t *testing.T) {
 	require.Equal(t, [2]int{0, 5}, [2]int{decoded.Price, decoded.Cost})
 }
 
-func TestInvalidUTF8IsFoundBehindAnEscapeInEveryGoVersion(t *testing.T) {
-	t.Parallel()
-	require.Equal(t, "contains text that is not UTF-8", jsonProblem(t, escapesInvalid{invalidUTF8}))
-}
-
 func TestQuotedFieldIgnoresTheValueOfAnEarlierType(t *testing.T) {
 	t.Parallel()
-	text := `{"` + ifJSONv2("F", "€") + `":true}`
+	text := `{"F":true}`
 	require.NoError(t, codec.DecodeJSON([]byte(text), newOfSameType(withTag("€,string", 0))))
 }

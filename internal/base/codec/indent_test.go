@@ -21,7 +21,7 @@ func FuzzIndentJSONMatchesTheStandardLibrary(f *testing.F) {
 		f.Add([]byte(text), "  ")
 	}
 	f.Fuzz(func(t *testing.T, text []byte, prefix string) {
-		if countOpeningBrackets(text) > maxIndentedLevels || strings.Trim(prefix, " ") != "" {
+		if bytes.Count(text, []byte("{"))+bytes.Count(text, []byte("[")) > maxIndentedLevels || strings.Trim(prefix, " ") != "" {
 			t.Skip()
 		}
 		var want bytes.Buffer

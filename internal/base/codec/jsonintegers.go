@@ -3,7 +3,11 @@ package codec
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
+	"errors"
 	"reflect"
+	"slices"
 	"strconv"
 )
 
@@ -17,33 +21,50 @@ const (
 	floatMark   = '\t'
 )
 
-// MarkIntegers returns text, the JSON encoding of v, prefixed with whitespace that tells UnmarshalJSON which ambiguous literals are
-// integers (see integerMark). Most texts have no such literal, and get no prefix.
-func MarkIntegers(text []byte, v any) []byte {
-	text = bytes.TrimLeft(text, jsonSpace) // a json.RawMessage may begin with whitespace
+// MarkIntegers returns text, the JSON encoding of v, prefixed with whitespace that tells DecodeJSON which ambiguous literals are integers
+// (see integerMark). Most texts have no such literal, and are returned unchanged.
+func MarkIntegers(text []byte, v any) []byte { return MarkMergedIntegers(text, v, nil) }
+
+// MarkMergedIntegers is like MarkIntegers for text that also has members of the JSON stored, which v lacks. Those keep their marks.
+func MarkMergedIntegers(text []byte, v any, stored []byte) []byte {
 	literals := ambiguousLiterals(text)
 	if len(literals) == 0 {
 		return text
 	}
-	floats := bigNumbersOf(v).floats
+	own := bigNumbersOf(v)
+	storedFloats := literalsOfFloats(stored)
 	marks := bytes.Repeat([]byte{integerMark}, len(literals))
 	for i, literal := range literals {
-		if floats[literal] {
+		// If a literal stands for both, the integer wins, because the float can be restored from it.
+		if !own.integers[literal] && (own.floats[literal] || storedFloats[literal]) {
 			marks[i] = floatMark
 		}
 	}
-	return append(bytes.TrimRight(marks, string(floatMark)), text...)
+	return append(bytes.TrimRight(marks, string(floatMark)), WithoutMarks(text)...)
+}
+
+// WithoutMarks returns text without leading whitespace.
+func WithoutMarks(text []byte) []byte { return bytes.TrimLeft(text, jsonSpace) }
+
+// literalsOfFloats returns the ambiguous literals of text that its marks do not declare to be integers.
+func literalsOfFloats(text []byte) map[string]bool {
+	isFloat := map[string]bool{}
+	marks := text[:len(text)-len(WithoutMarks(text))]
+	for i, literal := range ambiguousLiterals(text) {
+		isFloat[literal] = i >= len(marks) || marks[i] != integerMark
+	}
+	return isFloat
 }
 
 const jsonSpace = " \t\r\n"
 
 func ambiguousLiterals(text []byte) (distinct []string) {
-	if !hasManyDigitsInARow(text) {
+	if !mayHaveBigInteger(text) {
 		return nil
 	}
 	seen := map[string]bool{}
-	for number := range numberLiterals(text) {
-		if literal := string(number); isAmbiguous(literal) && !seen[literal] {
+	for literal := range numberLiterals(text) {
+		if !seen[literal] && isAmbiguous(literal) {
 			seen[literal] = true
 			distinct = append(distinct, literal)
 		}
@@ -51,103 +72,48 @@ func ambiguousLiterals(text []byte) (distinct []string) {
 	return distinct
 }
 
-// UnmarshalJSON is like DecodeJSON, but does not round an integer beyond 2^53 to a float64 when it decodes the integer into an interface.
-// The integer becomes an int64 if it fits, otherwise a uint64, and otherwise a json.Number. A literal that could also be the JSON of a
-// float64 counts as an integer only if MarkIntegers has marked it as one.
-func UnmarshalJSON(text []byte, v any) error {
-	if v == nil || !HoldsInterface(reflect.TypeOf(v)) || !hasManyDigitsInARow(text) || !json.Valid(text) {
-		return DecodeJSON(text, v)
-	}
-	decoder := json.NewDecoder(bytes.NewReader(ToCurrentForm(text, reflect.TypeOf(v))))
-	decoder.UseNumber()
-	err := decoder.Decode(v)
-	c := numberConverter{floats: map[string]bool{}, visited: visitedRefs{}}
-	marks := text[:len(text)-len(bytes.TrimLeft(text, jsonSpace))]
-	for i, literal := range ambiguousLiterals(text) {
-		c.floats[literal] = i >= len(marks) || marks[i] != integerMark
-	}
-	c.convert(reflect.ValueOf(v))
-	if err != nil {
+// keepBigIntegers returns an option for decoding text into a t. With it, an integer beyond 2^53 that is decoded into an interface becomes
+// an int64 if it fits, otherwise a uint64, and otherwise a json.Number. An ambiguous literal counts as an integer only if it is marked.
+func keepBigIntegers(text []byte, t reflect.Type) jsonv2.Options {
+	isFloat := literalsOfFloats(text)
+	decodeNumber := func(dec *jsontext.Decoder, target any) error {
+		into := reflect.ValueOf(target).Elem()
+		if into.Kind() != reflect.Interface || into.NumMethod() > 0 || into.Elem().Kind() == reflect.Pointer ||
+			dec.PeekKind() != jsontext.KindNumber {
+			return errors.ErrUnsupported
+		}
+		value, err := dec.ReadValue()
+		if err != nil {
+			return err
+		}
+		number, err := parseNumber(string(value), isFloat[string(value)])
+		into.Set(reflect.ValueOf(number))
 		return err
 	}
-	return c.err
-}
-
-// numberConverter replaces each json.Number that a json.Decoder has stored in an interface with a float64, or with an integer if the number
-// is an integer beyond 2^53.
-type numberConverter struct {
-	floats  map[string]bool // the ambiguous literals that stand for a float64
-	visited visitedRefs
-	err     error
-}
-
-func (c *numberConverter) convert(v reflect.Value) {
-	// Skip a type with its own UnmarshalJSON method, which may have stored a json.Number on purpose.
-	if !v.IsValid() || !HoldsInterface(v.Type()) || reflect.PointerTo(v.Type()).Implements(reflect.TypeFor[json.Unmarshaler]()) {
-		return
+	if holdsTaggedUnexportedStruct(t) { // the decoder would panic when it converts that struct to an any
+		return jsonv2.WithUnmarshalers(jsonv2.UnmarshalFromFunc(func(dec *jsontext.Decoder, v *any) error { return decodeNumber(dec, v) }))
 	}
-	switch v.Kind() {
-	case reflect.Interface:
-		if held := v.Elem(); !held.IsValid() || held.Type() != reflect.TypeFor[json.Number]() {
-			c.convert(held)
-		} else if v.CanSet() && v.NumMethod() == 0 {
-			v.Set(reflect.ValueOf(c.parseNumber(held.String())))
-		}
-	case reflect.Pointer:
-		if c.visited.tryMarkVisited(v, 1) {
-			c.convert(v.Elem())
-		}
-	case reflect.Struct:
-		c.convertFields(v)
-	case reflect.Slice, reflect.Array:
-		if v.Kind() == reflect.Array || c.visited.tryMarkVisited(v, v.Len()) {
-			for i := range v.Len() {
-				c.convert(v.Index(i))
-			}
-		}
-	case reflect.Map:
-		if v.CanInterface() && c.visited.tryMarkVisited(v, v.Len()) {
-			c.convertMapValues(v)
-		}
-	}
+	return jsonv2.WithUnmarshalers(jsonv2.UnmarshalFromFunc(decodeNumber)) // a function for *any would miss "type Value any"
 }
 
-func (c *numberConverter) convertFields(v reflect.Value) {
-	for i := range v.NumField() {
-		f := v.Type().Field(i)
-		value := v.Field(i)
-		switch {
-		case isHiddenFromJSON(f):
-		case f.Anonymous && f.Type.Kind() == reflect.Struct && f.Tag.Get("json") == "":
-			c.convertFields(value) // v has no UnmarshalJSON, so encoding/json has not called that of the embedded struct either
-		default:
-			c.convert(value)
-		}
-	}
-}
+var holdsTaggedUnexportedStruct = cachedSearch(func(t reflect.Type) bool {
+	return t.Kind() == reflect.Struct &&
+		slices.ContainsFunc(layoutOf(t).current, func(f namedField) bool { return !t.FieldByIndex(f.index).IsExported() })
+})
 
-func (c *numberConverter) convertMapValues(m reflect.Value) {
-	value := reflect.New(m.Type().Elem()).Elem() // a map's own values cannot be changed in place
-	for _, key := range m.MapKeys() {
-		value.Set(m.MapIndex(key))
-		c.convert(value)
-		m.SetMapIndex(key, value)
-	}
-}
-
-func (c *numberConverter) parseNumber(literal string) any {
-	if !isBigInteger(literal) || c.floats[literal] {
+func parseNumber(literal string, isFloat bool) (any, error) {
+	if isFloat || !isBigInteger(literal) {
 		f, err := strconv.ParseFloat(literal, 64)
 		if err != nil {
-			c.err = &json.UnmarshalTypeError{Value: "number " + literal, Type: reflect.TypeFor[float64]()}
+			return f, &json.UnmarshalTypeError{Value: "number " + literal, Type: reflect.TypeFor[float64]()}
 		}
-		return f
+		return f, nil
 	}
 	if n, err := strconv.ParseInt(literal, 10, 64); err == nil {
-		return n
+		return n, nil
 	}
 	if n, err := strconv.ParseUint(literal, 10, 64); err == nil {
-		return n
+		return n, nil
 	}
-	return json.Number(literal)
+	return json.Number(literal), nil
 }

@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/big"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -32,7 +33,7 @@ func TestRandomBigNumbersKeepTypeAndValue(t *testing.T) {
 		numbers = append(numbers, n, -n, uint64(n)+1<<63, math.Ldexp(random.Float64(), 50+random.IntN(30)))
 	}
 	var decoded any
-	require.NoError(t, UnmarshalJSON(marshalWithMarks(t, numbers), &decoded))
+	require.NoError(t, DecodeJSON(marshalWithMarks(t, numbers), &decoded))
 	require.Equal(t, numbers, decoded)
 }
 
@@ -50,6 +51,22 @@ func TestOnlyAmbiguousIntegersAreMarked(t *testing.T) {
 	}
 }
 
+func TestIntegerWinsOverAFloatWithTheSameLiteral(t *testing.T) {
+	t.Parallel()
+	var decoded []any
+	require.NoError(t, DecodeJSON(marshalWithMarks(t, []any{float64(ambiguousID), ambiguousID}), &decoded))
+	require.Equal(t, []any{ambiguousID, ambiguousID}, decoded)
+}
+
+func TestBigIntegerIsNoticedAtEveryOffset(t *testing.T) {
+	t.Parallel()
+	for padding := range 40 {
+		prefix := `["` + strings.Repeat("1x", padding)[:padding] + `",`
+		require.True(t, mayHaveBigInteger([]byte(prefix+"9007199254740993]")), padding)
+		require.False(t, mayHaveBigInteger([]byte(prefix+`900719925474099,0.30000000000000004,"9007199254740993"]`)), padding)
+	}
+}
+
 type numberKeeper struct{ Value any }
 
 func (k *numberKeeper) UnmarshalJSON(text []byte) error {
@@ -58,9 +75,10 @@ func (k *numberKeeper) UnmarshalJSON(text []byte) error {
 	return decoder.Decode(&k.Value)
 }
 
-func TestUnmarshalJSONConvertsOnlyNumbersInInterfaces(t *testing.T) {
+func TestDecodeJSONConvertsOnlyNumbersInInterfaces(t *testing.T) {
 	t.Parallel()
 	type embedded struct{ Promoted any }
+	type defined any
 	type target struct {
 		embedded
 		Pointer *any
@@ -69,25 +87,42 @@ func TestUnmarshalJSONConvertsOnlyNumbersInInterfaces(t *testing.T) {
 		Float   float64
 		Own     numberKeeper
 		Null    any
+		Defined defined
 	}
 	var got target
-	text := `{"Promoted":1790000000000000123,"Pointer":1.5,"ByKey":{"1":[2]},"Number":3,"Float":1790000000000000123,"Own":4,"Null":null}`
-	require.NoError(t, UnmarshalJSON([]byte(text), &got))
+	text := `{"Promoted":1790000000000000123,"Pointer":1.5,"ByKey":{"1":[2]},"Number":3,"Float":1790000000000000123,"Own":4,` +
+		`"Null":null,"Defined":1790000000000000123}`
+	require.NoError(t, DecodeJSON([]byte(text), &got))
 	pointee := any(1.5)
-	require.Equal(t, target{embedded{bigID}, &pointee, map[int][1]any{1: {2.0}}, "3", 1.79e18, numberKeeper{json.Number("4")}, nil}, got)
+	require.Equal(t, target{embedded{bigID}, &pointee, map[int][1]any{1: {2.0}}, "3", 1.79e18, numberKeeper{json.Number("4")}, nil, bigID}, got)
 }
 
-func TestUnmarshalJSONRejectsTheSameInputAsEncodingJSON(t *testing.T) {
+func TestBigIntegerArrivesInAnEmbeddedUnexportedStructWithAName(t *testing.T) {
+	t.Parallel()
+	type ids struct{ ID any }
+	type target struct {
+		ids   `json:"ids"`
+		Total big.Int
+	}
+	sent := target{ids{bigID}, *big.NewInt(5)}
+	text, err := EncodeJSON(sent, nil)
+	require.NoError(t, err)
+	var got target
+	require.NoError(t, DecodeJSON(text, &got))
+	require.Equal(t, sent, got)
+}
+
+func TestDecodeJSONRejectsTheSameInputAsEncodingJSON(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{`[1790000000000000123,1e999]`, `[1790000000000000123] 1`, `{"a":1790000000000000123}`, `["1790000000000000123`} {
-		require.Error(t, UnmarshalJSON([]byte(text), new([]any)), text)
+		require.Error(t, DecodeJSON([]byte(text), new([]any)), text)
 	}
 	for _, target := range []any{nil, (*any)(nil), []any{}} {
-		require.Error(t, UnmarshalJSON([]byte(`[1790000000000000123]`), target))
+		require.Error(t, DecodeJSON([]byte(`[1790000000000000123]`), target))
 	}
 }
 
-func TestFindRoundedInteger(t *testing.T) {
+func TestRoundedIntegerIsFound(t *testing.T) {
 	t.Parallel()
 	type hidden struct {
 		ID     any   `json:"-"`
@@ -107,11 +142,14 @@ func TestFindRoundedInteger(t *testing.T) {
 		{[]any{1 << 60, float64(ambiguousID), float32(1.2345679e18), hidden{bigID, bigID}}, ""},
 		{[]any{bigID, make(chan int)}, ""},
 	} {
-		path, found := FindRoundedInteger(test.v, nil, func() (decoded any) {
+		err := CheckIntegersAreKept(test.v, nil, func() (decoded any) {
 			require.NoError(t, json.Unmarshal(marshalOrNil(test.v), &decoded))
 			return decoded
 		})
-		require.Equal(t, test.path, path, "%v", test.v)
-		require.Equal(t, test.path != "", found)
+		if test.path == "" {
+			require.NoError(t, err, "%v", test.v)
+		} else {
+			require.ErrorContains(t, err, test.path+" is an integer that would be rounded", "%v", test.v)
+		}
 	}
 }

@@ -38,8 +38,8 @@ func tagOf(f reflect.StructField, isGo127 bool) (tag fieldTag) {
 
 var otherNamesCache sync.Map // reflect.Type -> []string
 
-// otherNamesOf returns the JSON member names in type t, at any depth, that only the other version of Go writes. The other version is Go
-// 1.26 in a program built with Go 1.27, and the reverse. Most types have no such names. t may be nil.
+// otherNamesOf returns the JSON member names in type t, at any depth, that only Go 1.26 has written. Most types have no such names. t may
+// be nil.
 func otherNamesOf(t reflect.Type) []string {
 	names, ok := otherNamesCache.Load(t)
 	if !ok {
@@ -74,8 +74,8 @@ func appendOtherNames(names []string, t reflect.Type, seen map[reflect.Type]bool
 
 // structLayout lists the members of a struct's JSON object.
 type structLayout struct {
-	current   namedFields // the members that the running version of Go writes
-	otherOnly namedFields // the members that the other version writes, except for names that are also in current
+	current   namedFields // the members that Go 1.27 writes
+	otherOnly namedFields // the members that Go 1.26 has written, except for names that are also in current
 }
 
 var layoutCache sync.Map // reflect.Type -> structLayout
@@ -83,8 +83,8 @@ var layoutCache sync.Map // reflect.Type -> structLayout
 func layoutOf(st reflect.Type) structLayout {
 	layout, ok := layoutCache.Load(st)
 	if !ok {
-		current := namedFieldsOf(st, UsesJSONv2)
-		otherOnly := slices.DeleteFunc(namedFieldsOf(st, !UsesJSONv2), func(f namedField) bool { return current.named(f.name).typ != nil })
+		current := namedFieldsOf(st, true)
+		otherOnly := slices.DeleteFunc(namedFieldsOf(st, false), func(f namedField) bool { return current.named(f.name).typ != nil })
 		layout, _ = layoutCache.LoadOrStore(st, structLayout{current, otherOnly})
 	}
 	return layout.(structLayout)
@@ -92,11 +92,31 @@ func layoutOf(st reflect.Type) structLayout {
 
 // namedField is a field that has its own member in the JSON object of a struct.
 type namedField struct {
-	name     string
-	typ      reflect.Type
-	path     string // the Go names that lead from the struct to the field, each followed by a dot
-	rank     int    // if fields share a name, encoding/json uses the field with the lowest rank; in a tie it omits them all
-	isQuoted bool   // the tag has the option string
+	name  string
+	typ   reflect.Type
+	path  string // the Go names that lead from the struct to the field, each followed by a dot
+	rank  int    // if fields share a name, encoding/json uses the field with the lowest rank; in a tie it omits them all
+	index []int  // the same path, for reflect.Value.FieldByIndex
+	tagOptions
+}
+
+// tagOptions are the properties of a field that matter for decoding.
+type tagOptions struct {
+	isQuoted            bool
+	isCaseSensitive     bool
+	isOptional          bool // the field is a pointer or inside an embedded one, or has omitempty or omitzero
+	readsUnknownMembers bool // the field is a map or a jsontext.Value with the option embed
+}
+
+func tagOptionsOf(f reflect.StructField) tagOptions {
+	options := strings.Split(f.Tag.Get("json"), ",")
+	has := func(option string) bool { return slices.Contains(options[1:], option) }
+	return tagOptions{
+		isQuoted:            has("string"),
+		isCaseSensitive:     has("case:strict"),
+		isOptional:          f.Type.Kind() == reflect.Pointer || has("omitempty") || has("omitzero"),
+		readsUnknownMembers: has("embed") && options[0] == "" && derefType(f.Type).Kind() != reflect.Struct,
+	}
 }
 
 // overlaps reports whether the fields are the same, or one contains the other.
@@ -114,7 +134,19 @@ func (fields namedFields) named(name string) namedField {
 // readerOf returns the field into which encoding/json decodes the member with the given name. If no field has exactly that name, case is
 // ignored.
 func (fields namedFields) readerOf(name string) namedField {
-	return cmp.Or(fields.named(name), fields.first(func(f namedField) bool { return strings.EqualFold(f.name, name) }))
+	if i := fields.indexOfReader(name); i >= 0 {
+		return fields[i]
+	}
+	return namedField{}
+}
+
+func (fields namedFields) indexOfReader(name string) int {
+	for i := range fields {
+		if fields[i].name == name {
+			return i
+		}
+	}
+	return slices.IndexFunc(fields, func(f namedField) bool { return !f.isCaseSensitive && strings.EqualFold(f.name, name) })
 }
 
 func (fields namedFields) first(matches func(namedField) bool) namedField {
@@ -125,26 +157,35 @@ func (fields namedFields) first(matches func(namedField) bool) namedField {
 }
 
 func namedFieldsOf(st reflect.Type, isGo127 bool) (fields namedFields) {
-	var add func(path string, structs []reflect.Type)
-	add = func(path string, structs []reflect.Type) {
-		st := structs[len(structs)-1]
-		rank := 2 * len(structs)
-		for i := range st.NumField() {
-			f := st.Field(i)
-			isQuoted := strings.Contains(f.Tag.Get("json"), ",string")
-			switch tag := tagOf(f, isGo127); {
+	var add func(outer namedField, structs []reflect.Type)
+	add = func(outer namedField, structs []reflect.Type) {
+		for f := range structs[len(structs)-1].Fields() {
+			tag := tagOf(f, isGo127)
+			field := namedField{
+				name: tag.name, typ: f.Type, path: outer.path + f.Name + ".", rank: 2 * len(structs),
+				index: slices.Concat(outer.index, f.Index), tagOptions: tagOptionsOf(f),
+			}
+			field.isOptional = field.isOptional || outer.isOptional
+			switch {
 			case !isJSONField(f):
 			case tag.name != "":
-				fields = append(fields, namedField{tag.name, f.Type, path + f.Name + ".", rank, isQuoted})
+				fields = append(fields, field)
 			case !tag.isFlattened:
-				fields = append(fields, namedField{f.Name, f.Type, path + f.Name + ".", rank + 1, isQuoted})
+				field.name = f.Name
+				field.rank++
+				fields = append(fields, field)
 			case !slices.Contains(structs, derefType(f.Type)):
-				add(path+f.Name+".", append(structs, derefType(f.Type)))
+				add(field, append(structs, derefType(f.Type)))
 			}
 		}
 	}
-	add("", []reflect.Type{st})
+	add(namedField{}, []reflect.Type{st})
 	return slices.DeleteFunc(slices.Clone(fields), func(f namedField) bool {
 		return slices.ContainsFunc(fields, func(g namedField) bool { return g.name == f.name && g.path != f.path && g.rank <= f.rank })
 	})
+}
+
+// isJSONField reports whether encoding/json encodes the field, or the fields that it embeds.
+func isJSONField(f reflect.StructField) bool {
+	return f.Tag.Get("json") != "-" && (f.IsExported() || f.Anonymous && derefType(f.Type).Kind() == reflect.Struct)
 }

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// moveMembers renames, flattens or nests the members that the other version of Go has written, so that the running version decodes them. It
-// decides for each member separately, because one object can mix both forms. That happens when an older build of the user's program
-// converts the fields that its struct has, and preserves the remaining members unchanged.
+// moveMembers renames, flattens or nests the members that Go 1.26 has written, so that Go 1.27 decodes them. It decides for each member
+// separately, because one object can mix both forms. That happens when an older build of the user's program converts the fields that its
+// struct has, and preserves the remaining members unchanged.
 func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
 	for i := range members {
 		m := members[i]
@@ -37,7 +37,7 @@ func (l structLayout) moveMembers(members []jsonMember) []jsonMember {
 func (l structLayout) accepts(members []jsonMember, m jsonMember) bool {
 	field := l.current.readerOf(m.name)
 	isTaken := slices.ContainsFunc(members, func(other jsonMember) bool {
-		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name) == field
+		return l.otherOnly.named(other.name).typ == nil && l.current.readerOf(other.name).path == field.path
 	})
 	return field.typ != nil && !isTaken && field.canDecode(m.value)
 }

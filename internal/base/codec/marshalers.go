@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"reflect"
 
@@ -27,7 +28,7 @@ func callOwnMarshaler(v reflect.Value) (marshaled any, ok bool, err error) {
 	case textRoundTripper:
 		text, err := m.MarshalText()
 		return string(text), true, err
-	case json.Marshaler, marshalerTo:
+	case json.Marshaler, jsonv2.MarshalerTo:
 		marshaled, err = marshalViaJSON(m)
 		return marshaled, true, err
 	case encoding.TextMarshaler:
@@ -67,8 +68,8 @@ func marshalViaJSON(m any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if reason := JSONTextProblem(text, m); reason != "" {
-		return nil, invalidMarshalerOutputError(reason)
+	if CheckRawJSON(text) != nil {
+		return nil, invalidMarshalerOutputError("contains invalid UTF-8 or half of a surrogate pair")
 	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
@@ -111,7 +112,7 @@ func readOrderedJSON(dec *json.Decoder) (any, error) {
 
 func hasUnmarshaler(v reflect.Value) bool {
 	switch v.Addr().Interface().(type) {
-	case json.Unmarshaler, unmarshalerFrom, encoding.TextUnmarshaler:
+	case json.Unmarshaler, jsonv2.UnmarshalerFrom, encoding.TextUnmarshaler:
 		return true
 	}
 	return false

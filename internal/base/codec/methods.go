@@ -1,8 +1,11 @@
 package codec
 
 import (
+	"encoding"
+	"encoding/json/v2"
 	"reflect"
 	"runtime"
+	"slices"
 )
 
 // methodFinder looks up one particular method of a type. Each method has its own finder, so that MethodByName is always called with a
@@ -13,6 +16,7 @@ func findLock(t reflect.Type) (reflect.Method, bool)          { return t.MethodB
 func findUnlock(t reflect.Type) (reflect.Method, bool)        { return t.MethodByName("Unlock") }
 func findMarshalJSON(t reflect.Type) (reflect.Method, bool)   { return t.MethodByName("MarshalJSON") }
 func findUnmarshalJSON(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalJSON") }
+func findAppendText(t reflect.Type) (reflect.Method, bool)    { return t.MethodByName("AppendText") }
 func findMarshalText(t reflect.Type) (reflect.Method, bool)   { return t.MethodByName("MarshalText") }
 func findUnmarshalText(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalText") }
 func findMarshalJSONTo(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalJSONTo") }
@@ -22,31 +26,61 @@ func findUnmarshalJSONFrom(t reflect.Type) (reflect.Method, bool) {
 
 // method is a method that encoding/json calls.
 type method struct {
-	name  string
-	find  methodFinder
-	iface reflect.Type
+	name   string
+	find   methodFinder
+	iface  reflect.Type
+	isText bool
 }
 
 var (
-	marshalJSON   = method{"MarshalJSON", findMarshalJSON, jsonMarshalerType}
-	unmarshalJSON = method{"UnmarshalJSON", findUnmarshalJSON, jsonUnmarshalerType}
-	marshalText   = method{"MarshalText", findMarshalText, textMarshalerType}
-	unmarshalText = method{"UnmarshalText", findUnmarshalText, textUnmarshalerType}
+	marshalJSONTo     = &method{"MarshalJSONTo", findMarshalJSONTo, reflect.TypeFor[json.MarshalerTo](), false}
+	marshalJSON       = &method{"MarshalJSON", findMarshalJSON, reflect.TypeFor[json.Marshaler](), false}
+	appendText        = &method{"AppendText", findAppendText, reflect.TypeFor[encoding.TextAppender](), true}
+	marshalText       = &method{"MarshalText", findMarshalText, reflect.TypeFor[encoding.TextMarshaler](), true}
+	unmarshalJSONFrom = &method{"UnmarshalJSONFrom", findUnmarshalJSONFrom, reflect.TypeFor[json.UnmarshalerFrom](), false}
+	unmarshalJSON     = &method{"UnmarshalJSON", findUnmarshalJSON, reflect.TypeFor[json.Unmarshaler](), false}
+	unmarshalText     = &method{"UnmarshalText", findUnmarshalText, reflect.TypeFor[encoding.TextUnmarshaler](), true}
 
-	// Go 1.27 prefers these methods to the ones above.
-	marshalJSONTo     = method{"MarshalJSONTo", findMarshalJSONTo, reflect.TypeFor[marshalerTo]()}
-	unmarshalJSONFrom = method{"UnmarshalJSONFrom", findUnmarshalJSONFrom, reflect.TypeFor[unmarshalerFrom]()}
+	// encoding/json calls the first of these methods that a type has.
+	marshalers   = []*method{marshalJSONTo, marshalJSON, appendText, marshalText}
+	unmarshalers = []*method{unmarshalJSONFrom, unmarshalJSON, unmarshalText}
 )
 
-// HasJSONMarshaler reports whether t has MarshalJSON or, from Go 1.27, MarshalJSONTo.
-func HasJSONMarshaler(t reflect.Type) bool {
-	return t.Implements(jsonMarshalerType) || UsesJSONv2 && t.Implements(marshalJSONTo.iface)
+// firstMethodOf returns the first of the methods that *t has, or nil. Pointers and interfaces have none.
+func firstMethodOf(t reflect.Type, methods []*method) *method {
+	for _, m := range methods {
+		if reflect.PointerTo(t).Implements(m.iface) {
+			return m
+		}
+	}
+	return nil
 }
 
-// HasJSONUnmarshaler reports whether t has UnmarshalJSON or, from Go 1.27, UnmarshalJSONFrom.
-func HasJSONUnmarshaler(t reflect.Type) bool {
-	return t.Implements(jsonUnmarshalerType) || UsesJSONv2 && t.Implements(unmarshalJSONFrom.iface)
+// HasJSONMarshaler reports whether t has MarshalJSON or MarshalJSONTo.
+func HasJSONMarshaler(t reflect.Type) bool {
+	return t.Implements(marshalJSON.iface) || t.Implements(marshalJSONTo.iface)
 }
+
+// HasJSONUnmarshaler reports whether t has UnmarshalJSON or UnmarshalJSONFrom.
+func HasJSONUnmarshaler(t reflect.Type) bool {
+	return t.Implements(unmarshalJSON.iface) || t.Implements(unmarshalJSONFrom.iface)
+}
+
+// inheritedBy returns the embedded field from which the struct st gets the method. m may be nil.
+func (m *method) inheritedBy(st reflect.Type) (source reflect.StructField, isInherited bool) {
+	if m == nil || !reflect.PointerTo(st).Implements(m.iface) || declaresMethod(st, m.find) {
+		return source, false
+	}
+	for _, f := range slices.SortedStableFunc(slices.Values(reflect.VisibleFields(st)), compareDepth) {
+		t := derefType(f.Type)
+		if f.Anonymous && (t.Kind() == reflect.Interface && t.Implements(m.iface) || declaresMethod(t, m.find)) {
+			return st.Field(f.Index[0]), true
+		}
+	}
+	return source, false
+}
+
+func compareDepth(f, g reflect.StructField) int { return len(f.Index) - len(g.Index) }
 
 // declaresMethod reports whether t or *t declares the method itself, as opposed to inheriting it from an
 // embedded field. An inherited method is a compiler-generated wrapper, which has no source file.

@@ -78,6 +78,12 @@ type structCodec struct{ driverCodec }
 // struct's own marshaler instead. If no suitable marshaler exists, it returns a dataLossError.
 func (c structCodec) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, v reflect.Value) error {
 	s := structEncodingInfoOf(v.Type())
+	for _, i := range s.ownDataIndexes {
+		if s.hasEncodedFields && holdsData(v.Field(i)) {
+			f := v.Type().Field(i)
+			return &dataLossError{reason: "has the field " + f.Name + ", which " + unexportedFieldReason(v.Type(), f)}
+		}
+	}
 	switch {
 	case s.driverEncodesAllFields():
 	case !s.hasEncodedFields && v.IsZero() && marshalerFails(ensureAddressable(v)): // a zero value that cannot marshal itself is stored as {}

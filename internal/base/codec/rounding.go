@@ -1,7 +1,7 @@
 package codec
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
 	"maps"
 	"reflect"
@@ -11,92 +11,71 @@ import (
 	"sync"
 )
 
-var holdsInterfaceCache sync.Map // keyed by reflect.Type
-
-// HoldsInterface reports whether a value of type t can hold an interface, even in an unexported field. If it cannot,
-// every number in it has a declared type, so a decoder need not guess the type.
-func HoldsInterface(t reflect.Type) bool {
-	holds, ok := holdsInterfaceCache.Load(t)
-	if !ok {
-		holds, _ = holdsInterfaceCache.LoadOrStore(t, reachesInterface(t, map[reflect.Type]bool{}))
-	}
-	return holds.(bool)
-}
-
-func reachesInterface(t reflect.Type, visited map[reflect.Type]bool) bool {
-	if visited[t] {
-		return false
-	}
-	visited[t] = true
-	switch t.Kind() {
-	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		return reachesInterface(t.Elem(), visited)
-	case reflect.Struct:
-		for i := range t.NumField() {
-			if reachesInterface(t.Field(i).Type, visited) {
-				return true
-			}
+// checkOwnUnmarshalersKeepIntegers checks text, the JSON of v, for types whose unmarshalers bypass DecodeJSON. readAs may be nil.
+func checkOwnUnmarshalersKeepIntegers(v any, text []byte, readAs reflect.Type) error {
+	return CheckIntegersAreKept(v, text, func() any {
+		defer func() { _ = recover() }() // a type that is only sent need not be decodable
+		decoded := reflect.New(cmp.Or(readAs, reflect.TypeOf(v))).Interface()
+		if DecodeJSON(MarkIntegers(text, v), decoded) != nil {
+			return nil
 		}
-	}
-	return t.Kind() == reflect.Interface
+		return decoded
+	})
 }
 
-// FindRoundedInteger detects a codec that rounds a big integer in v to a float64, as encoding/json does for an int64 in an interface. It
-// returns the path of that integer, such as .ids[1]. An integer that the codec omits or converts in another way is not reported.
+// CheckIntegersAreKept returns an *EncodeError if a decoder rounds a big integer in v to a float64, as encoding/json does for an int64 in an
+// interface. The error omits the integer, which may be secret. An integer that is omitted or converted in another way is not reported.
 //
 // text is the JSON of v, or nil if the caller does not have it. decode must return v after the codec has encoded and decoded it, or nil. It
 // is called only if v may contain an integer beyond 2^53.
-func FindRoundedInteger(v any, text []byte, decode func() any) (path string, found bool) {
+func CheckIntegersAreKept(v any, text []byte, decode func() any) error {
 	if text == nil {
 		text = marshalOrNil(v)
 	}
-	if !hasManyDigitsInARow(text) {
-		return "", false
+	if !mayHaveBigInteger(text) {
+		return nil
 	}
 	decoded := decode()
 	countBefore := countLiterals(text)
 	countAfter := countLiterals(marshalOrNil(decoded))
 	before := sync.OnceValue(func() bigNumbers { return bigNumbersOf(v) })
 	after := sync.OnceValue(func() bigNumbers { return bigNumbersOf(decoded) })
-	for number := range numberLiterals(text) {
-		literal := string(number)
+	for literal := range numberLiterals(text) {
 		if !isBigInteger(literal) || fitsFloat64(literal) {
 			continue
 		}
+		var isRounded bool
 		if rounded := roundedLiteral(literal); rounded != literal {
-			found = countAfter[literal] < countBefore[literal] && countAfter[rounded] > countBefore[rounded]
+			isRounded = countAfter[literal] < countBefore[literal] && countAfter[rounded] > countBefore[rounded]
 		} else { // rounding leaves the literal unchanged, so compare the Go types
-			found = before().integers[literal] && !after().integers[literal] && after().floats[literal]
+			isRounded = before().integers[literal] && !after().integers[literal] && after().floats[literal]
 		}
-		if found {
-			return pathOfLiteral(text, literal), true
+		if isRounded {
+			const reason = "is an integer that would be rounded to a float64 when decoded; use a string or a field of an integer type"
+			return &EncodeError{Path: pathOfLiteral(text, literal), Reason: reason}
 		}
 	}
-	return "", false
+	return nil
 }
 
 // marshalOrNil returns the JSON of v, or nil if encoding/json fails or panics. A failure is not an error, because the user's custom codec
 // may support values that encoding/json does not.
 func marshalOrNil(v any) (text []byte) {
 	defer func() { _ = recover() }()
-	text, _ = json.Marshal(v)
+	text, _ = EncodeJSONUnchecked(v)
 	return text
 }
 
 func countLiterals(text []byte) map[string]int {
 	counts := map[string]int{}
 	for literal := range numberLiterals(text) {
-		counts[string(literal)]++
+		counts[literal]++
 	}
 	return counts
 }
 
 func pathOfLiteral(text []byte, literal string) string {
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()
-	var tree any
-	_ = decoder.Decode(&tree) // the text is valid
-	steps, _ := findNumber(tree, json.Number(literal))
+	steps, _ := findNumber(parseTree(text), json.Number(literal))
 	slices.Reverse(steps)
 	return strings.Join(steps, "")
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"reflect"
 	"strconv"
 	"strings"
@@ -14,6 +15,7 @@ import (
 type structEncodingInfo struct {
 	hasEncodedFields                bool         // the driver encodes at least one field
 	skippedFieldIndexes             []int        // indexes of data fields that the driver skips
+	ownDataIndexes                  []int        // indexes of the skipped fields that are data, and no library's cache
 	embeddedPointerIndexes          []int        // indexes of the skipped fields that are embedded struct pointers
 	typeCopyExposingEmbeddedStructs reflect.Type // a copy of the type in which unexported embedded structs are exported; nil if it has none
 	hasLockFields                   bool
@@ -63,6 +65,9 @@ func computeStructEncodingInfo(t reflect.Type) (s structEncodingInfo) {
 			differs = true
 		default:
 			s.skippedFieldIndexes = append(s.skippedFieldIndexes, i)
+			if isOwnPackage(f.PkgPath) && isDataField(t, f) && !isOmittedByTag(f) && firstMethodOf(t, marshalers) == nil {
+				s.ownDataIndexes = append(s.ownDataIndexes, i)
+			}
 			if f.Anonymous && f.Type.Kind() == reflect.Pointer && f.Type.Elem().Kind() == reflect.Struct && !isOmittedByTag(f) {
 				s.embeddedPointerIndexes = append(s.embeddedPointerIndexes, i)
 			}
@@ -171,7 +176,7 @@ func ensureAddressable(v reflect.Value) reflect.Value {
 func tryMarshalJSON(v reflect.Value) (text []byte, ok bool) {
 	defer func() { _ = recover() }() // the marshaler may panic when v's unexported fields are zeroed
 	switch m := v.Addr().Interface().(type) {
-	case json.Marshaler, marshalerTo, encoding.TextMarshaler:
+	case json.Marshaler, jsonv2.MarshalerTo, encoding.TextMarshaler:
 		text, err := json.Marshal(m)
 		return text, err == nil
 	}

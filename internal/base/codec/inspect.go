@@ -1,0 +1,202 @@
+package codec
+
+import (
+	"bytes"
+	"encoding/json"
+	jsonv2 "encoding/json/v2"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// inspection is what a walk through a value has found out about its JSON. The walk ends at the first loss, and skips every part whose type
+// alone shows that nothing can be found; see jsonType.needsInspection.
+type inspection struct {
+	loss                *EncodeError
+	stepsToLoss         []string // the last step first; prepending each to a string would copy the path once for each level
+	needsPointerMethods bool     // a value that is not addressable has a marshaler with a pointer receiver
+	mayRoundIntegers    bool     // a type decodes interfaces in its own unmarshaler
+}
+
+// place describes where in the whole value a part is.
+type place struct {
+	depth int
+	// isReadBack means that the library will decode the part into its own type, without an enclosing type's unmarshaler.
+	isReadBack bool
+	// hasOwnReader means that an enclosing type decodes the part in its own unmarshaler.
+	hasOwnReader bool
+}
+
+// maxInspectionDepth ends the walk through a cyclic value. It exceeds the encoder's limit of 10,000 levels, even if each level has a
+// pointer and an interface.
+const maxInspectionDepth = 40_000
+
+func inspect(v any, readAs reflect.Type) *inspection {
+	in := new(inspection)
+	if readAs != nil && readAs.Kind() == reflect.Interface {
+		in.visitHeldValue(reflect.ValueOf(v), place{})
+	} else if v != nil {
+		in.visit(reflect.ValueOf(v), jsonTypeOf(reflect.TypeOf(v)), place{isReadBack: readAs != nil})
+	}
+	return in
+}
+
+func (in *inspection) options() jsonv2.Options {
+	if in.needsPointerMethods || in.loss != nil { // after a loss, the rest of the value is unknown
+		return pointerMethodOptions
+	}
+	return encodeOptions
+}
+
+func (in *inspection) lossWithPath() error {
+	slices.Reverse(in.stepsToLoss)
+	in.loss.Path = strings.Join(in.stepsToLoss, "")
+	return in.loss
+}
+
+// The following methods return false once they have found a loss.
+
+func (in *inspection) lose(format string, args ...any) bool {
+	in.loss = &EncodeError{Reason: fmt.Sprintf(format, args...)}
+	return false
+}
+
+func (in *inspection) addStep(step string) bool {
+	in.stepsToLoss = append(in.stepsToLoss, step)
+	return false
+}
+
+func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
+	if !t.needsInspection {
+		return true
+	}
+	at.depth++
+	if at.depth > maxInspectionDepth {
+		return in.lose("is cyclic, or nested too deeply")
+	}
+	in.needsPointerMethods = in.needsPointerMethods || t.marshalerNeedsAddress && !v.CanAddr()
+	in.mayRoundIntegers = in.mayRoundIntegers || t.mayRoundIntegers
+	inside := at
+	inside.hasOwnReader = at.hasOwnReader || t.hasUnmarshaler
+	inside.isReadBack = at.isReadBack && !t.hasUnmarshaler
+	return in.visitContents(v, t, inside) && (!t.isOneWay || !at.isReadBack || in.checkReadsOwnJSON(v))
+}
+
+func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool {
+	switch {
+	case v.Kind() == reflect.Struct:
+		return in.visitFields(v, t, at)
+	case v.Kind() == reflect.Interface && !v.IsNil():
+		if v.NumMethod() > 0 && !at.hasOwnReader {
+			return in.lose("has the interface type %v, into which JSON cannot be decoded; use a concrete type, such as a string", v.Type())
+		}
+		return in.visitHeldValue(v.Elem(), at)
+	case t.elem == nil:
+		return true
+	case v.Kind() == reflect.Pointer:
+		return v.IsNil() || in.visit(v.Elem(), t.elem, at)
+	case v.Kind() == reflect.Map:
+		return in.visitEntries(v, t, at)
+	}
+	for i := range v.Len() {
+		if !in.visit(v.Index(i), t.elem, at) {
+			return in.addStep("[" + strconv.Itoa(i) + "]")
+		}
+	}
+	return true
+}
+
+func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
+	for _, f := range t.droppedFields {
+		value, err := v.FieldByIndexErr(f.index)
+		if err == nil && holdsData(value) && (!f.onlyIfReadBack || at.isReadBack) {
+			in.lose("%s", f.reason)
+			return in.addStep(f.step)
+		}
+	}
+	for _, f := range t.writtenFields {
+		value, err := v.FieldByIndexErr(f.index)
+		if err == nil && !in.visit(value, f.typ, at) {
+			return in.addStep(f.step)
+		}
+	}
+	return true
+}
+
+func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
+	if t.hasUndecodableKeys && m.Len() > 0 && at.isReadBack {
+		return in.lose("has keys of type %v, into which JSON cannot be decoded; add an UnmarshalText method", m.Type().Key())
+	}
+	if !t.elem.needsInspection {
+		return true
+	}
+	if m.Type().ConvertibleTo(untypedMapType) && m.CanInterface() { // reflection would allocate a copy of each value
+		for key, value := range m.Convert(untypedMapType).Interface().(map[string]any) {
+			if !isUntypedScalar(value) && !in.visitHeldValue(reflect.ValueOf(value), at) {
+				return in.addStep("." + key)
+			}
+		}
+		return true
+	}
+	for entries := m.MapRange(); entries.Next(); {
+		if !in.visit(entries.Value(), t.elem, at) {
+			return in.addStep("." + fmt.Sprint(entries.Key()))
+		}
+	}
+	return true
+}
+
+var untypedMapType = reflect.TypeFor[map[string]any]()
+
+func isUntypedScalar(v any) bool {
+	switch v.(type) {
+	case nil, string, float64, bool, int, int64:
+		return true
+	}
+	return false
+}
+
+// visitHeldValue visits a value in an interface. It is decoded as a string, number, bool, map or slice, and never into its own type.
+func (in *inspection) visitHeldValue(v reflect.Value, at place) bool {
+	if !v.IsValid() {
+		return true
+	}
+	t := jsonTypeOf(v.Type())
+	if t.bsonType != nil && !isNilOrEmpty(v) {
+		return in.lose("holds a %v in an interface, so it would be decoded as another type, which matches nothing in MongoDB; "+
+			"use a struct with a field of that type", t.bsonType)
+	}
+	at.isReadBack = false
+	return in.visit(v, t, at)
+}
+
+func isNilOrEmpty(v reflect.Value) bool {
+	kind := v.Kind()
+	return kind == reflect.Pointer && v.IsNil() || (kind == reflect.Slice || kind == reflect.Map) && v.Len() == 0
+}
+
+// checkReadsOwnJSON checks a value whose marshaler and unmarshaler may not match.
+func (in *inspection) checkReadsOwnJSON(v reflect.Value) bool {
+	if !v.CanInterface() {
+		return true
+	}
+	original := ensureAddressable(v).Addr().Interface()
+	text, err := jsonv2.Marshal(original, pointerMethodOptions)
+	if err != nil {
+		return true // encoding the whole value reports that
+	}
+	decoded := reflect.New(v.Type()).Interface()
+	if DecodeJSON(text, decoded) == nil && (reflect.DeepEqual(original, decoded) || encodesTo(decoded, text)) {
+		return true
+	}
+	return in.lose("has type %v, which does not decode its own JSON; give it both MarshalJSON and UnmarshalJSON, or both text methods",
+		v.Type())
+}
+
+func encodesTo(v any, want json.RawMessage) bool {
+	defer func() { _ = recover() }() // a marshaler may panic on a value that has lost its data
+	text, err := jsonv2.Marshal(v, pointerMethodOptions)
+	return err == nil && bytes.Equal(text, want)
+}

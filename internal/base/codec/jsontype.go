@@ -1,0 +1,148 @@
+package codec
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// jsonType is what an inspection must know about a type.
+type jsonType struct {
+	needsInspection bool // an inspection may find something in a value of the type
+
+	hasUnmarshaler        bool
+	isOneWay              bool // the type declares a marshaler or an unmarshaler without its counterpart
+	marshalerNeedsAddress bool
+	mayRoundIntegers      bool
+	hasUndecodableKeys    bool
+	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
+
+	// These fields do not describe what a type's own marshaler writes. Like a custom Codec, that method is responsible for its output.
+	elem          *jsonType
+	writtenFields []writtenField
+	droppedFields []droppedField
+}
+
+type writtenField struct {
+	index []int
+	step  string // the field's part of a path, such as ".price"
+	typ   *jsonType
+}
+
+var jsonTypeCache sync.Map // reflect.Type -> *jsonType
+
+func jsonTypeOf(t reflect.Type) *jsonType {
+	cached, ok := jsonTypeCache.Load(t)
+	if !ok {
+		types := jsonTypes{}
+		described := types.describe(t)
+		types.markThoseThatNeedInspection()
+		cached, _ = jsonTypeCache.LoadOrStore(t, described)
+	}
+	return cached.(*jsonType)
+}
+
+// jsonTypes has one type and all the types in it, which may refer to each other.
+type jsonTypes map[reflect.Type]*jsonType
+
+func (types jsonTypes) describe(t reflect.Type) *jsonType {
+	if known := types[t]; known != nil {
+		return known
+	}
+	marshaler := firstMethodOf(t, marshalers)
+	unmarshaler := firstMethodOf(t, unmarshalers)
+	j := &jsonType{
+		hasUnmarshaler:        unmarshaler != nil,
+		isOneWay:              isOneWay(marshaler, unmarshaler),
+		marshalerNeedsAddress: marshaler != nil && !t.Implements(marshaler.iface),
+		mayRoundIntegers:      unmarshaler != nil && !unmarshaler.isText && HoldsInterface(t),
+		bsonType:              bsonTypeIn(t),
+	}
+	types[t] = j
+	switch kind := t.Kind(); {
+	case kind == reflect.Struct:
+		types.describeFields(j, t, marshaler, unmarshaler)
+	case marshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
+	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
+		j.elem = types.describe(t.Elem())
+		j.hasUndecodableKeys = kind == reflect.Map && !isDecodableMapKey(t.Key())
+	}
+	j.needsInspection = t.Kind() == reflect.Interface ||
+		j.isOneWay || j.marshalerNeedsAddress || j.mayRoundIntegers || j.hasUndecodableKeys || len(j.droppedFields) > 0
+	return j
+}
+
+func (types jsonTypes) describeFields(j *jsonType, st reflect.Type, marshaler, unmarshaler *method) {
+	if st == reflect.TypeFor[time.Location]() {
+		_ = time.Local.String() // time.Local looks like a zero value until its first use
+	}
+	_, inheritsMarshaler := marshaler.inheritedBy(st)
+	_, inheritsUnmarshaler := unmarshaler.inheritedBy(st)
+	j.isOneWay = j.isOneWay || marshaler != nil && inheritsMarshaler != inheritsUnmarshaler
+
+	m := cmp.Or(marshaler, unmarshaler)
+	switch source, isInherited := m.inheritedBy(st); {
+	case isInherited: // the method handles only the embedded field that it comes from
+		j.droppedFields = fieldsBeside(source, st, m)
+		j.writtenFields = []writtenField{{index: source.Index, typ: types.describe(source.Type)}}
+	case marshaler == nil:
+		j.droppedFields = fieldsWithoutMember(st)
+		for _, f := range layoutOf(st).current {
+			j.writtenFields = append(j.writtenFields, writtenField{f.index, "." + f.name, types.describe(f.typ)})
+		}
+	}
+}
+
+func (types jsonTypes) markThoseThatNeedInspection() {
+	needsInspection := func(f writtenField) bool { return f.typ.needsInspection }
+	for hasChanged := true; hasChanged; {
+		hasChanged = false
+		for _, j := range types {
+			if !j.needsInspection && (j.elem != nil && j.elem.needsInspection || slices.ContainsFunc(j.writtenFields, needsInspection)) {
+				j.needsInspection = true
+				hasChanged = true
+			}
+		}
+	}
+	for _, j := range types {
+		j.writtenFields = slices.DeleteFunc(j.writtenFields, func(f writtenField) bool { return !needsInspection(f) })
+	}
+}
+
+// isOneWay reports whether a type may be unable to decode its own JSON. A JSON unmarshaler counts as the counterpart of any form.
+func isOneWay(marshaler, unmarshaler *method) bool {
+	if unmarshaler == nil {
+		return marshaler != nil
+	}
+	return unmarshaler.isText && (marshaler == nil || !marshaler.isText)
+}
+
+func isDecodableMapKey(t reflect.Type) bool {
+	switch p := reflect.PointerTo(t); {
+	case t.Kind() == reflect.String || p.Implements(unmarshalText.iface):
+		return true
+	case p.Implements(marshalText.iface) || p.Implements(appendText.iface):
+		return false
+	}
+	return t.Kind() >= reflect.Int && t.Kind() <= reflect.Uintptr
+}
+
+// bsonTypeIn returns the type of either version of the driver, such as ObjectID, that t is or holds in pointers, slices and maps.
+func bsonTypeIn(t reflect.Type) reflect.Type {
+	for seen := []reflect.Type{}; !slices.Contains(seen, t); t = t.Elem() {
+		seen = append(seen, t)
+		isOfDriver := strings.HasPrefix(t.PkgPath(), "go.mongodb.org/mongo-driver/") && strings.Contains(t.PkgPath(), "/bson")
+		if isOfDriver && !slices.Contains([]string{"M", "D", "E", "A"}, t.Name()) {
+			return t
+		}
+		if !slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}, t.Kind()) {
+			break
+		}
+	}
+	return nil
+}
