@@ -34,7 +34,8 @@ type registeredAction struct {
 //
 // Both functions execute at least once, and each has its own IdempotencyKey. do is retried until it succeeds or returns an error wrapped by
 // mongostore.Permanent. Return that error only if no attempt has an effect, even one in flight, because the action is then not undone. undo
-// gets the input and the result of do. It is retried until it succeeds, even after Permanent.
+// gets the input and the result of do. It is retried until it succeeds, even after Permanent. A result of do that cannot be stored blocks
+// the run as in Step, and the action stays open.
 //
 // opts takes at most one value, which applies to both functions. It may set only Timeout, Backoff and Ticket, and only those take their
 // defaults from Options.Step. See docs/flow-reference.md#open-actions.
@@ -60,11 +61,7 @@ func RegisterAction[In, Out any](
 		if err != nil {
 			return payload{}, err
 		}
-		result, err := encodeAs[Out](e, runID, "result", out, maxStepResultBytes)
-		if err != nil { // keep only the text; if a Codec returned Permanent, a successful action would count as failed and never be undone
-			return payload{}, errors.New(err.Error())
-		}
-		return result, nil
+		return encodeStepResult(e, runID, out)
 	}
 	def.undo = func(ctx context.Context, input, result payload) error {
 		in, inErr := decodeAs[In](e, input)

@@ -235,29 +235,6 @@ func TestActionIsNeverPipelined(t *testing.T) {
 	})
 }
 
-func TestActionResultThatCannotBeStoredIsAFailedAttempt(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	withSaga(t, func(t *testing.T, s *saga) {
-		results, undone := []float64{math.NaN(), 7}, 0.0
-		s.e = s.newEngine()
-		action := flow.RegisterAction(s.e, "measure", func(context.Context, int) (out float64, _ error) {
-			out, results = results[0], results[1:]
-			return out, nil
-		}, func(_ context.Context, _ int, out float64) error { undone = out; return nil })
-		start(s.fixture, registerProcedure(s.e, "w", func(c *flow.Context) error {
-			_, err := action.Do(c, "a", 0)
-			return errors.Join(err, errOrderRejected)
-		}), "r", 0)
-		s.drain(s.e)
-		s.requireOutcome("RETRYING")
-
-		s.advance(time.Minute)
-
-		s.requireOutcome("FAILED")
-		require.InDelta(t, 7, undone, 0)
-	})
-}
-
 func TestRunResultThatCannotBeStoredUndoesNothing(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {

@@ -285,7 +285,7 @@ func (a *activation) restoreStateFromRun() {
 
 // execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
 func (a *activation) execute() outcome {
-	if err := cmp.Or(a.dryRuns.strictBug, a.checkRegistrations(), a.checkOpenActions()); err != nil {
+	if err := cmp.Or(a.checkUnresolvedSteps(), a.dryRuns.strictBug, a.checkRegistrations(), a.checkOpenActions()); err != nil {
 		a.Fail(err)
 		return outcome{}
 	}

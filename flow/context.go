@@ -390,7 +390,16 @@ func (t *callTable) setLocked(name string, call callState) { t.byName[name] = ca
 
 func (t *callTable) removeLocked(name string) { delete(t.byName, name) }
 
-func (t *callTable) revertLocked(stored map[string]callState) { t.byName = maps.Clone(stored) }
+// revertLocked drops the activation's changes, except for the steps that await an operator, which would otherwise execute again.
+func (t *callTable) revertLocked(stored map[string]callState) {
+	changed := t.byName
+	t.byName = maps.Clone(stored)
+	for name, call := range changed {
+		if call.AwaitsOperator() {
+			t.byName = withKey(t.byName, name, call)
+		}
+	}
+}
 
 func (t *callTable) setNextGenerationLocked(calls map[string]callState) {
 	t.nextGenerationCalls = calls
@@ -417,10 +426,14 @@ func (t *callTable) reserveSeqs(n int) int {
 }
 
 // applyLocked writes the calls into r, with at most about 1 MiB of error texts. If Resume was called after a step last read the run,
-// applyLocked ends that step's backoff. Otherwise this commit would restore the backoff that Resume has ended.
+// applyLocked ends that step's backoff, and keeps the permission to repeat the step. Otherwise this commit would revert that Resume.
 func (t *callTable) applyLocked(r, initial *run) {
+	stored := r.Calls
 	r.Calls = make(map[string]callState, len(t.byName))
 	for name, call := range t.byName {
+		if call.MustResolve && initial.Calls[name].AwaitsResume() { // the activation has executed nothing, so only Resume can have changed it
+			call.MustFinish = stored[name].MustFinish
+		}
 		call.Error = shorten(call.Error, (1<<20)/len(t.byName))
 		r.Calls[name] = call
 	}

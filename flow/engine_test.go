@@ -216,17 +216,22 @@ func TestOversizedInputAndSignalAreRejectedBeforeAnyCommand(t *testing.T) {
 	})
 }
 
-func TestOversizedResultFailsStepAndRunWithoutRetry(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
+func TestResultOfOneByteTooManyBlocksRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(_ *testing.T, f *fixture) {
 		e := verbatimEngine(f)
-		run := start(f, flow.Register(e, "job", func(c *flow.Context, _ []byte) ([]byte, error) {
-			_, _ = flow.Step(c, "large", func(context.Context) ([]byte, error) { return make([]byte, 15<<20+1), nil })
+		w := flow.Register(e, "job", func(c *flow.Context, _ []byte) ([]byte, error) {
+			if c.RunID() == "step" {
+				return flow.Step(c, "large", func(context.Context) ([]byte, error) { return make([]byte, 15<<20+1), nil })
+			}
 			return make([]byte, 4<<20+1), nil
-		}), "run", nil)
+		})
+		start(f, w, "step", nil)
+		start(f, w, "run", nil)
 		f.drain(e)
 
-		require.Contains(t, requireOnlyCheckpoint(f, e, "error", 1).Error, "the limit is 15728640")
-		require.Contains(t, requireRunFailed(f, e, run), "the limit is 4194304")
+		requireBlockedBy(f, e, "step", "the limit is 15728640")
+		requireBlockedBy(f, e, "run", "the limit is 4194304")
 	})
 }
 
@@ -554,7 +559,7 @@ func TestShutdownKeepsAnOutcomeThatAStepHasReturned(t *testing.T) {
 	}{
 		"permanent error":         {false, nil, mongostore.Permanent(declined), "FAILED"},
 		"late permanent error":    {true, nil, mongostore.Permanent(declined), "FAILED"},
-		"late unusable result":    {true, func() {}, nil, "FAILED"},
+		"late unusable result":    {true, func() {}, nil, "RETRYING"},
 		"delay":                   {false, nil, mongostore.RetryAfter(time.Hour, declined), "RETRYING"},
 		"late delay":              {true, nil, mongostore.RetryAfter(time.Hour, declined), "RETRYING"},
 		"permanent ended context": {true, nil, mongostore.Permanent(errors.New("rpc error: context canceled")), "DONE"},

@@ -2,7 +2,6 @@ package flow_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -163,49 +162,26 @@ func TestDatabaseErrorIsNeverReturnedByCall(t *testing.T) {
 	})
 }
 
-func TestStepResultThatCannotBeEncodedIsFinalError(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		values := []any{math.NaN(), make(chan int), json.RawMessage("{")}
-		var errs []error
-		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
-			for i, v := range values {
-				_, err := flow.Step(c, strconv.Itoa(i), func(context.Context) (any, error) { return v, nil })
-				errs = append(errs, err)
-			}
-			return 0, nil
-		})
+func TestRunResultThatCannotBeEncodedBlocksRun(t *testing.T) {
+	onAnyServer(t, func(_ *testing.T, f *fixture) {
+		e, _ := startFunc(f, func(*flow.Context) (float64, error) { return math.Inf(1), nil })
 		f.drain(e)
 
-		f.requireStatus(e, "run", "DONE")
-		for i := range values {
-			var failure *flow.StepError
-			require.ErrorAs(t, errs[i], &failure)
-			require.Equal(t, 1, failure.Attempts)
-			require.Contains(t, failure.Message, "result")
-		}
+		requireBlockedBy(f, e, "run", "result cannot be stored")
 	})
 }
 
-func TestRunResultThatCannotBeEncodedFailsRun(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e, run := startFunc(f, func(*flow.Context) (float64, error) { return math.Inf(1), nil })
-		f.drain(e)
-
-		require.Contains(t, requireRunFailed(f, e, run), "result")
-	})
-}
-
-func TestRunResultThatDoesNotFitDocumentFailsRun(t *testing.T) {
+func TestRunResultThatDoesNotFitDocumentBlocksRun(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores a document of almost 16 MiB")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Codec: verbatimCodec{}}, flow.Options{})
-		run := start(f, flow.Register(e, "job", func(*flow.Context, []byte) ([]byte, error) { return make([]byte, 256<<10), nil }), "run", nil)
+		start(f, flow.Register(e, "job", func(*flow.Context, []byte) ([]byte, error) { return make([]byte, 256<<10), nil }), "run", nil)
 		padding := bson.M{"$set": bson.M{"padding": make([]byte, 16<<20-200<<10)}}
 		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "run", padding)
 		require.NoError(t, err)
 		f.drain(e)
 
-		require.Contains(t, requireRunFailed(f, e, run), "too large")
+		requireBlockedBy(f, e, "run", "too large")
 	})
 }
 

@@ -126,10 +126,6 @@ func (a *activation) commitOutcome(o outcome) error {
 			}
 			a.afterCommit(&r, finished, o)
 			return nil
-		// A result that does not fit fails the run. A run with actions is blocked instead (next case), because failing would require undoing
-		// them.
-		case errors.Is(err, mongostore.ErrTooLarge) && r.Status == runformat.Done && !a.history.HasActions():
-			o = outcome{returned: true, status: runformat.Failed, message: toStorableText(err.Error())}
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the result or the state of the pending calls does not fit the run: " + err.Error()}

@@ -168,8 +168,8 @@ func TestCodecNeedNotProduceJSON(t *testing.T) {
 }
 
 // Retrying would repeat the effect of a step that has succeeded, without end.
-func TestStepResultOnWhichCodecPanicsIsFinalError(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
+func TestStepResultOnWhichCodecPanicsBlocksRun(t *testing.T) {
+	onAnyServer(t, func(_ *testing.T, f *fixture) {
 		e := engineWithCodec(f, gobCodec{})
 		start(f, registerFunc(e, func(c *flow.Context) (int, error) {
 			_, err := flow.Step(c, "find", func(context.Context) (*string, error) { return nil, nil }) // gob panics on a nil pointer
@@ -177,7 +177,7 @@ func TestStepResultOnWhichCodecPanicsIsFinalError(t *testing.T) {
 		}), "run", 0)
 		f.drain(e)
 
-		requireOnlyCheckpoint(f, e, "error", 1)
+		requireBlockedBy(f, e, "run", "cannot be encoded: panic")
 	})
 }
 
@@ -365,10 +365,11 @@ func TestNumbersStoredWithoutMarksKeepTheirType(t *testing.T) {
 func TestIntegerThatCodecRoundsIsRejected(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := engineWithCodec(f, newSealingCodec(t, 1))
-		var stepErr error
 		w := flow.Register(e, "job", func(c *flow.Context, _ any) (any, error) {
 			v := map[string]any{"ids": []any{1, snowflakeID}}
-			_, stepErr = flow.Step(c, "step", func(context.Context) (any, error) { return v, nil })
+			if c.RunID() == "step" {
+				return flow.Step(c, "step", func(context.Context) (any, error) { return v, nil })
+			}
 			return v, nil
 		})
 		for _, id := range []int64{snowflakeID, floatLikeID} {
@@ -380,15 +381,14 @@ func TestIntegerThatCodecRoundsIsRejected(t *testing.T) {
 			requireInvalidField(t, err, "payload")
 			require.ErrorContains(t, err, ".ids[1]")
 		}
-		run := start(f, w, "run", any([]any{idLikeFloat, int64(1 << 60)})) // a float64 holds both exactly
+		start(f, w, "run", any([]any{idLikeFloat, int64(1 << 60)})) // a float64 holds both exactly
+		start(f, w, "step", nil)
 		require.NoError(t, e.Signal(f.ctx(), "run", "typed", snowflakeID, ""))
 		f.drain(e)
 
-		require.ErrorAs(t, stepErr, new(*flow.StepError))
-		require.ErrorContains(t, stepErr, ".ids[1]")
-		message := requireRunFailed(f, e, run)
-		require.Contains(t, message, ".ids[1]")
-		require.NotContains(t, message, "1790000", "the error is stored unencrypted")
+		for _, id := range []string{"run", "step"} {
+			require.NotContains(t, requireBlockedBy(f, e, id, ".ids[1]").Error, "1790000", "the error is stored unencrypted")
+		}
 	})
 }
 
@@ -415,35 +415,25 @@ type panicsWhenDecoded struct{}
 
 func (*panicsWhenDecoded) UnmarshalJSON([]byte) error { panic("not implemented") }
 
-func TestStepResultThatCannotBeDecodedIsFinalError(t *testing.T) {
-	withTransactions(t, func(t *testing.T, f *fixture) {
-		account := newTxAccount(f)
-		var errs [3]error
-		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
-			_, errs[0] = flow.Step(c, "interface", func(context.Context) (fmt.Stringer, error) { return time.Second, nil })
-			_, errs[1] = flow.Step(c, "panic", func(context.Context) (panicsWhenDecoded, error) { return panicsWhenDecoded{}, nil })
-			_, errs[2] = flow.Transaction(c, "book", func(ctx context.Context) (fmt.Stringer, error) { return time.Second, account.add(ctx, 5) })
-			return 0, nil
+func TestStepResultThatCannotBeDecodedBlocksRun(t *testing.T) {
+	onAnyServer(t, func(_ *testing.T, f *fixture) {
+		requireEachBugBlocks(f, map[string]blockingBug{
+			"interface": {"result: cannot be decoded", func(c *flow.Context) {
+				_, _ = flow.Step(c, "a", func(context.Context) (fmt.Stringer, error) { return time.Second, nil })
+			}},
+			"panic": {"result: cannot be decoded", func(c *flow.Context) {
+				_, _ = flow.Step(c, "a", func(context.Context) (panicsWhenDecoded, error) { return panicsWhenDecoded{}, nil })
+			}},
 		})
-		f.drain(e)
-
-		f.requireStatus(e, "run", "DONE")
-		for _, err := range errs {
-			var failure *flow.StepError
-			require.ErrorAs(t, err, &failure)
-			require.Equal(t, 1, failure.Attempts)
-			require.Contains(t, failure.Message, "result: cannot be decoded")
-		}
-		account.requireBalance(0)
 	})
 }
 
-func TestRunResultThatCannotBeDecodedFailsRun(t *testing.T) {
-	onAnyServer(t, func(t *testing.T, f *fixture) {
+func TestRunResultThatCannotBeDecodedBlocksRun(t *testing.T) {
+	onAnyServer(t, func(_ *testing.T, f *fixture) {
 		type report struct{ Cause error }
-		e, run := startFunc(f, func(*flow.Context) (report, error) { return report{errors.New("late")}, nil })
+		e, _ := startFunc(f, func(*flow.Context) (report, error) { return report{errors.New("late")}, nil })
 		f.drain(e)
 
-		require.Contains(t, requireRunFailed(f, e, run), "report.Cause")
+		requireBlockedBy(f, e, "run", "report.Cause")
 	})
 }

@@ -169,6 +169,7 @@ func (p *repair) planResolve() error {
 		return invalid("call", `must name a step or an undo that has begun and has no outcome, as "step NAME" or "undo NAME"`)
 	}
 	p.noteIf(true, "The step is not attempted again. Check first whether its attempts have had an effect.")
+	p.noteIf(state.MustResolve, "The step has succeeded before. Supply an error only if its effect does not stand, as after a refund by hand.")
 	p.noteIf(state.Role == runformat.UndoRole, "The action then counts as undone, so undo it by hand first.")
 	p.noteIf(state.Role == runformat.ActionRole, "The action's undo gets its result. An error means no effect, so nothing is undone.")
 	p.noteIf(state.Role != runformat.UndoRole, runquery.UncheckedJSONWarning+" Without JSON or an error, the step returns its zero value.")

@@ -31,6 +31,9 @@ func (r *run) failedCalls() []stepOrChildRef {
 // Resume retries a run now. It ends the backoff of a failing step or a blocked run, and continues a run that was dead-lettered because it
 // kept crashing its process. It does not end a pause; use the Resume method of Engine.Store for that.
 //
+// If a step has succeeded with a result that cannot be stored, Resume executes it again with the same idempotency key. A cancellation then
+// does not skip the step, and a failure that would end its retries blocks the run again.
+//
 // Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
 // All other results are kept. A run must not repeat work that it has already undone. So the function must have returned the *StepError of
 // the failed calls, wrapped or not, without making another call. The run must also have had no open action, and must have cancelled no
@@ -58,26 +61,36 @@ func (e *Engine) resume(ctx context.Context, id string) error {
 	case runformat.IsFinished(r.Status):
 		return e.resumeFinished(ctx, e.queue, r)
 	}
-	return engineControl{e}.RetryNow(ctx, id)
+	return engineControl{e}.Unblock(ctx, id)
+}
+
+// Unblock is like RetryNow, and also repeats the steps whose results could not be stored.
+func (e engineControl) Unblock(ctx context.Context, id string) error {
+	return e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
+		r.allowRepeatingSteps()
+		return r.retryNow(ch)
+	})
 }
 
 // RetryNow ends all backoffs of an unfinished run, and wakes the run if it has anything to retry.
 func (e engineControl) RetryNow(ctx context.Context, id string) error {
-	return e.update(ctx, id, func(r *run, ch *mongostore.Changes) error {
-		if runformat.IsFinished(r.Status) {
-			return r.finishedError()
-		}
-		r.endBackoffs(func(string) bool { return true })
-		if r.Status != runformat.Waiting {
-			r.RetryRequests++
-		}
-		hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
-		// An older run that was resumed before may lack a child's result. Wake the run so that it fetches that result.
-		if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
-			r.forceWake(ch)
-		}
-		return nil
-	})
+	return e.update(ctx, id, (*run).retryNow)
+}
+
+func (r *run) retryNow(ch *mongostore.Changes) error {
+	if runformat.IsFinished(r.Status) {
+		return r.finishedError()
+	}
+	r.endBackoffs(func(string) bool { return true })
+	if r.Status != runformat.Waiting {
+		r.RetryRequests++
+	}
+	hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
+	// An older run that was resumed before may lack a child's result. Wake the run so that it fetches that result.
+	if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
+		r.forceWake(ch)
+	}
+	return nil
 }
 
 // resumeFinished reopens r. If r is a child, it reopens the top-level run above r instead, which then reopens its failed descendants.

@@ -538,7 +538,11 @@ func (w *rewind) describe() {
 	}
 	for _, name := range r.unfinishedCalls(w.history) {
 		if call := r.Calls[name]; isStepName(name) && !call.Cancelled {
-			add(begunSteps, name, false, w.marksOf(&checkpoint{Name: name, Role: call.Role, Origin: call.Origin})...)
+			marks := w.marksOf(&checkpoint{Name: name, Role: call.Role, Origin: call.Origin})
+			if call.MustResolve {
+				marks = append(marks, "has succeeded")
+			}
+			add(begunSteps, name, false, marks...)
 		} else if isWaitName(name) && call.Select == "" && !w.isExcepted[name] {
 			add(restartedCalls, name, true)
 		}

@@ -92,9 +92,12 @@ type StepInfo struct {
 // By default, a failed attempt is retried forever, after a backoff or the delay of mongostore.RetryAfter. To end the retries, return
 // mongostore.Permanent(err) from fn, or set StepOptions.MaxAttempts.
 //
-// Returns a *StepError once the retries have ended, or if the result cannot be encoded in 15 MiB and decoded again. errors.Is finds none of
-// fn's errors in a StepError, except a Code. The only other error is ErrCancelled. Step does not report a shutdown or a database outage,
-// because the engine then stops the workflow function and continues the run later.
+// If fn succeeds with a result that cannot be encoded in 15 MiB and decoded again, the run is blocked, even if it is cancelled. It stays
+// blocked until Engine.ResolveStep supplies a result, or Engine.Resume calls fn again. See docs/repair.md#a-result-that-cannot-be-stored.
+//
+// Returns a *StepError once the retries have ended. errors.Is finds none of fn's errors in a StepError, except a Code. The only other error
+// is ErrCancelled. Step does not report a shutdown or a database outage, because the engine then stops the workflow function and continues
+// the run later.
 func Step[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name}, fn, opts)
 }
@@ -119,7 +122,7 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 // docs/servers.md#version-1-of-the-driver.
 //
 // Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks the run. A standalone server has no
-// transactions, and also blocks the run.
+// transactions, and also blocks the run. A result that cannot be stored rolls the writes back, and blocks the run as in Step.
 //
 // Returns the errors of Step. See docs/flow-reference.md#contended-transactions.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
@@ -135,9 +138,7 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 			if err != nil {
 				return payload{}, err
 			}
-			result, err := encodeAs[T](c.activation.Engine, c.RunID(), "result", v, maxStepResultBytes)
-			s.hasUnusableResult = err != nil
-			return result, err
+			return encodeStepResult(c.activation.Engine, c.RunID(), v)
 		}
 	}
 	cp, err := c.callStep(s, opts)
@@ -152,7 +153,6 @@ type step struct {
 	isTransaction        bool
 	isInternal           bool // Options.Interceptor does not see the step
 	state                callState
-	hasUnusableResult    bool // fn succeeded, but its result cannot be stored
 
 	role        runformat.StepRole
 	action      string                  // the registered name, for an action or its undo
@@ -204,10 +204,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 	}
 	s.state.Role = s.role
 	s.state.Origin = c.origin()
-	if s.state.MustResolve {
-		a.calls.setPending(s.checkpointName, s.state)
-		c.stopIf(bugf("a rewind has dropped the resolved result of the action %q; pause the run, and resolve it again", s.checkpointName))
-	}
+	s.IgnoreCancel = s.IgnoreCancel || s.state.MustResolve // Resume repeats a step that has had its effect, so nothing may skip it
 	defer c.setRetriesPastTimeSlice(false)
 	defer c.recordStepIfBranchStopped(s)
 	for seenRetryRequests := a.initial.RetryRequests; ; {
@@ -355,7 +352,8 @@ func (c *Context) recordOutcome(try *attempt, err error) *checkpoint {
 		return c.storeOrQueueCheckpoint(try.step, try.result)
 	case try.errEndingActivation != nil:
 		c.stopIf(try.errEndingActivation)
-	case try.hasUnusableResult:
+	case try.hasUnusableResult():
+		c.blockForOperator(try, try.describeUnusableResult())
 	case a.ctx.Err() != nil && !a.isPastStopTimeout(): // the lease is lost: store no error, as the new holder may succeed
 		c.stopIf(context.Cause(a.ctx))
 	case try.wasInterrupted:
@@ -391,6 +389,9 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 		a.attempts.noteFailure(s)
 	}
 	if isCounted && try.isFinalFailure(err) {
+		if s.state.MustResolve {
+			c.blockForOperator(try, "its result was not stored, and the attempt after a resume has failed: "+err.Error())
+		}
 		a.log.Info("flow: step failed and will not be retried",
 			"run", c.RunID(), "step", s.name, "attempt", try.number, "error", err, "idempotency_key", try.id().key())
 		message := encodeError(errors.Join(try.err, err), err.Error()) // the interceptor's error may lack the Code of the step's error
@@ -420,7 +421,7 @@ func (t *attempt) isFinalFailure(err error) bool {
 		return runner.IsPermanent(t.err)
 	}
 	isExhausted := t.MaxAttempts > 0 && t.number >= t.MaxAttempts
-	return isExhausted || t.hasUnusableResult || runner.IsPermanent(err)
+	return isExhausted || runner.IsPermanent(err)
 }
 
 var errNoResult = errors.New("the step did not return: it panicked, or Options.Interceptor did not call next")

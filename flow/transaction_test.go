@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"testing"
@@ -175,7 +174,6 @@ func TestFailedTransactionWritesNothing(t *testing.T) {
 			fn      func(context.Context) (any, error)
 		}{
 			{"declined", 0, func(context.Context) (any, error) { return nil, errors.New("declined") }},
-			{"result", 0, func(context.Context) (any, error) { return math.NaN(), nil }},
 			{"duplicate key", 0, func(ctx context.Context) (any, error) { return account.coll.InsertOne(ctx, bson.M{"_id": 1}) }},
 			{"end its transaction", 0, func(ctx context.Context) (any, error) { return 1, mongo.SessionFromContext(ctx).AbortTransaction(ctx) }},
 			{"", 50 * time.Millisecond, func(ctx context.Context) (any, error) { <-ctx.Done(); return "too late", nil }},

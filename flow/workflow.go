@@ -29,7 +29,7 @@ type workflowFunc func(c *Context, input payload) (payload, error)
 
 // Register adds a workflow to e under a name, which each run stores. Call it before Engine.Run. fn must follow the package's rules of
 // determinism. A run ends DONE with fn's result, or FAILED with fn's error, or CANCELLED if that error matches ErrCancelled. fn may also
-// return ContinueAsNew.
+// return ContinueAsNew. A result that cannot be encoded in 4 MiB and decoded again blocks the run until a deploy fixes it.
 //
 // fn may be nil in a process that only starts runs. If an engine lacks a run's workflow, the run is retried at intervals of up to 10 s
 // until another engine takes it.
@@ -49,10 +49,10 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 				return payload{}, err
 			}
 			result, err := encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
-			if err != nil && len(openSteps(c.activation.actions())) > 0 { // block the run; failing it would refund an order that has succeeded
-				c.blockIfInvalid("the workflow", err)
+			if err != nil { // block the run; failing it would make it or its parent refund an order that has succeeded
+				c.stopIf(unusableRunResultBug(name, err))
 			}
-			return result, err
+			return result, nil
 		}
 	}
 	e.mu.Lock()

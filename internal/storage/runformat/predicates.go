@@ -3,6 +3,7 @@ package runformat
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
 	"slices"
 )
 
@@ -65,6 +66,19 @@ func (s *GenerationState) RetriedCall(name string) CallState {
 		return call
 	}
 	return CallState{}
+}
+
+// AwaitsOperator reports whether the step blocks its run, because another attempt could repeat its effect. Resume allows such attempts by
+// setting MustFinish.
+func (c CallState) AwaitsOperator() bool { return c.MustResolve && !c.MustFinish }
+
+// AwaitsResume is like AwaitsOperator, but only for a result that could not be stored. After a rewind, an attempt would have a new
+// idempotency key, so only ResolveStep helps.
+func (c CallState) AwaitsResume() bool { return c.AwaitsOperator() && c.Error != "" }
+
+// HasStepAwaitingResume reports whether Resume would repeat a step that has succeeded.
+func (s *GenerationState) HasStepAwaitingResume() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(s.Calls)), CallState.AwaitsResume)
 }
 
 // FailedCalls returns the calls that Resume would retry. The arguments are the fields of the run.

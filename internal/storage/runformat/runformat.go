@@ -191,7 +191,7 @@ type CallState struct {
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
-	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed, and has StepOptions.IgnoreCancel
+	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed with IgnoreCancel, or Resume repeats it
 	ReachedAt   int       `json:"reached_at,omitempty"`  // 0 if unset; see markReachedCallsLocked
 	Added       bool      `json:"added,omitempty"`       // the call precedes stored calls, as after a deploy; see replayPosition
 	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
@@ -199,8 +199,8 @@ type CallState struct {
 	// would keep CallState from being compared with ==.
 	Sources string   `json:"sources,omitempty"`
 	Role    StepRole `json:"role,omitempty"`
-	// MustResolve means that Rewind has dropped the result that ResolveStep had supplied for this action. The run is blocked until the
-	// step is resolved again, because another attempt could repeat the action's effect.
+	// MustResolve means that the step has had its effect, but has no stored result. Either the result could not be stored, and Error
+	// says why, or Rewind has dropped the result that ResolveStep had supplied for an action. See AwaitsOperator.
 	MustResolve bool `json:"must_resolve,omitempty"`
 	Origin           // ResolveStep copies it into a step's checkpoint; a wait has only Branch
 }
@@ -298,6 +298,7 @@ type Snapshot struct {
 		Signal  string
 		Pending bool
 	}
+	Blocked     struct{ Pending bool }
 	FailedSteps []string `json:"failed_steps"`
 	Failure     Failure
 	Cancel      bool
