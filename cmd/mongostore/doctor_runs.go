@@ -90,6 +90,9 @@ func (g *failureGroup) add(row runquery.Row) {
 // suggestRetry returns the command that retries the group. For a group of one run it names that run, because -all would also end the
 // backoffs of all other runs in the queue.
 func (g *failureGroup) suggestRetry(a *app) string {
+	if g.example.Difference().NeedsResume {
+		return a.suggest("resume -yes", g.example.ID)
+	}
 	if g.count == 1 {
 		return a.suggest("retry -yes", g.example.ID)
 	}

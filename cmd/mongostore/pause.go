@@ -134,7 +134,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 // change is applied, unless the change would only have ended a backoff.
 func (x *executionBackend) planVerdict(verdict runquery.Verdict, id string) itemChange {
 	ifFinished := cannotChange
-	if verdict == runquery.EndBackoff {
+	if verdict == runquery.EndBackoff || verdict == runquery.Unblock {
 		ifFinished = needsNoChange
 	}
 	return x.app.changeByID(func(ctx context.Context, id string) (bool, error) {

@@ -58,3 +58,21 @@ func TestDifferenceCoversChangedTypesAndRewinds(t *testing.T) {
 		require.Equal(t, Difference{Text: text, Group: group, Remedy: "If so, fix it."}, ParseDifference(text+"\nIf so, fix it.", "alice"))
 	}
 }
+
+func TestUnusableResultsAreGroupedByCallAndField(t *testing.T) {
+	t.Parallel()
+	const format, remedy = "%s has succeeded, but its result cannot be stored: %s", "If so, resume the run."
+	for _, c := range []struct {
+		subject, cause, maskedSubject, maskedCause string
+		needsResume                                bool
+	}{
+		{`the call "step ship 7"`, "Items[3].Weight is +Inf", `the call "step ship *"`, "Items[*].Weight is +Inf", true},
+		{`the call "step ship alice"`, "has 16000000 bytes", `the call "step ship *"`, "has * bytes", true},
+		{`the call "step ship"`, "first\nsecond", `the call "step ship"`, "first\nsecond", true},
+		{`workflow "order 2"`, "/Items/12/Weight", `workflow "order 2"`, "/Items/*/Weight", false},
+	} {
+		text := fmt.Sprintf(format, c.subject, c.cause)
+		want := Difference{Text: text, Group: fmt.Sprintf(format, c.maskedSubject, c.maskedCause), Remedy: remedy, NeedsResume: c.needsResume}
+		require.Equal(t, want, ParseDifference(text+"\n"+remedy, "alice"))
+	}
+}

@@ -21,6 +21,7 @@ type Condition struct {
 	Status                   string
 	IsPaused, IsDeadLettered bool
 	IsRetrying               bool // a bug blocks the run, or a step has failed and is waiting for or making another attempt
+	IsBlocked                bool // the run is blocked, possibly by a step whose result could not be stored
 	MayReopen                bool // the run is FAILED, and may have a failed step or child that flow.Engine.Resume can retry
 }
 
@@ -29,7 +30,8 @@ type Condition struct {
 func (r Row) Condition() Condition {
 	return Condition{
 		Status: r.Status, IsPaused: !r.PausedAt.IsZero(), IsDeadLettered: r.IsDeadLettered,
-		IsRetrying: r.Failure != nil, MayReopen: r.Status == runformat.Failed && r.Failure == nil, // an ended run has no Failure
+		IsRetrying: r.Failure != nil, IsBlocked: r.Failure.IsBlocked(),
+		MayReopen: r.Status == runformat.Failed && r.Failure == nil, // an ended run has no Failure
 	}
 }
 
@@ -37,7 +39,8 @@ func (r Row) Condition() Condition {
 func ConditionOf(run *mongostore.Inspection) Condition {
 	return Condition{
 		Status: run.Summary.Status, IsPaused: !run.Summary.PausedAt.IsZero(), IsDeadLettered: len(run.Dead) > 0,
-		IsRetrying: admin.IsRetrying(run), MayReopen: admin.EndedWithFailedCall(run.Data),
+		IsRetrying: admin.IsRetrying(run), IsBlocked: runformat.Parse(run.Data).Blocked.Pending,
+		MayReopen: admin.EndedWithFailedCall(run.Data),
 	}
 }
 
@@ -54,18 +57,23 @@ const (
 	SkipPaused                        // the run is paused, and RetryOptions.SkipPaused is set
 	SkipWaitingForSlot                // the failed step's backoff is over, and its next attempt waits for a slot of a limit
 	EndBackoff                        // the failing steps, or the blocked run, are attempted again now
+	Unblock                           // like EndBackoff, and the steps whose results could not be stored execute again
 	Requeue                           // the run's dead letters are requeued
 	Reopen                            // the FAILED run continues, and retries its failed steps and children
 )
 
 // ChangesRun reports whether v is a change, and not a reason to skip the run.
-func (v Verdict) ChangesRun() bool { return v == EndBackoff || v == Requeue || v == Reopen }
+func (v Verdict) ChangesRun() bool {
+	return v == EndBackoff || v == Unblock || v == Requeue || v == Reopen
+}
 
 // Apply makes the change that v names, if any. It returns the errors of flow.Engine.Resume.
 func (v Verdict) Apply(ctx context.Context, engine Control, id string) error {
 	switch {
 	case v == EndBackoff: // avoid Resume: if the run has become FAILED since it was read, Resume would reopen it and repeat the failed step
 		return engine.RetryNow(ctx, id)
+	case v == Unblock:
+		return engine.Unblock(ctx, id)
 	case v.ChangesRun():
 		return engine.Resume(ctx, id)
 	}
@@ -85,6 +93,8 @@ func ResumeVerdict(run Condition) Verdict {
 		return SkipHealthy
 	case run.Status == runformat.Waiting:
 		return SkipWaitingForSlot
+	case run.IsBlocked:
+		return Unblock
 	}
 	return EndBackoff
 }
@@ -101,12 +111,13 @@ type RetryOptions struct {
 	IsLeased bool
 }
 
-// RetryVerdict decides how a retry changes a run. Unlike a resume, a retry never reopens a run, and by default requeues nothing.
+// RetryVerdict decides how a retry changes a run. Unlike a resume, a retry never reopens a run or repeats a step that has succeeded, and
+// by default requeues nothing.
 func RetryVerdict(run Condition, opts RetryOptions) Verdict {
 	switch v := ResumeVerdict(run); {
 	case run.IsPaused && opts.SkipPaused:
 		return SkipPaused
-	case run.IsRetrying && opts.IsLeased:
+	case run.IsRetrying && opts.IsLeased, v == Unblock:
 		return EndBackoff
 	case v == Requeue && (!opts.RequeueBackoff || run.Status != runformat.Retrying):
 		return SkipDeadLettered
@@ -183,6 +194,8 @@ type Control interface {
 	Resume(ctx context.Context, id string) error
 	// RetryNow ends the backoffs of a run and commits it. Returns flow.ErrFinished if the run has finished.
 	RetryNow(ctx context.Context, id string) error
+	// Unblock is like RetryNow, and also repeats the steps whose results could not be stored.
+	Unblock(ctx context.Context, id string) error
 	// Preview makes the same checks as Repair, but writes nothing. If a check fails, and adding calls to Repair.Except would avoid the
 	// error, Preview returns Preview.Sections along with the error. An operator can then choose those calls from the sections.
 	Preview(ctx context.Context, repair Repair) (Preview, error)

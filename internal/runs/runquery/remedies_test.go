@@ -19,6 +19,7 @@ func TestRetryAndResumeVerdicts(t *testing.T) {
 		{Status: "FAILED"}:                                           {SkipFinished, SkipFinished, SkipFinished},
 		{Status: "FAILED", MayReopen: true}:                          {Reopen, SkipFailed, SkipFailed},
 		{Status: "RETRYING", IsRetrying: true}:                       {EndBackoff, EndBackoff, EndBackoff},
+		{Status: "RETRYING", IsRetrying: true, IsBlocked: true}:      {Unblock, EndBackoff, EndBackoff},
 		{Status: "RUNNING", IsRetrying: true}:                        {EndBackoff, EndBackoff, EndBackoff},
 		{Status: "WAITING", IsRetrying: true}:                        {SkipWaitingForSlot, SkipWaitingForSlot, SkipWaitingForSlot},
 		{Status: "RETRYING", IsRetrying: true, IsPaused: true}:       {EndBackoff, EndBackoff, SkipPaused},

@@ -91,7 +91,7 @@ func (r Row) IsSchedule() bool {
 	return r.Kind == KindSchedule || runformat.IsSchedule(r.ID, r.DefinitionID)
 }
 
-// Difference returns the mismatch with the deployed code that blocks a strict run, or the zero value.
+// Difference returns the mismatch with the deployed code that blocks the run, or the zero value.
 func (r Row) Difference() causes.Difference {
 	if !r.Failure.IsBlocked() {
 		return causes.Difference{}

@@ -1,0 +1,48 @@
+package main
+
+import (
+	"context"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+	"github.com/execstore/mongostore/internal/testenv/mongotest"
+)
+
+func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	weight := math.Inf(1)
+	attempts := map[string]int{}
+	for _, id := range []string{"resumed", "resolved"} {
+		s.startWorkflow(t, id, func(c *flow.Context) error {
+			_, err := flow.Step(c, "ship", func(context.Context) (float64, error) { attempts[id]++; return weight, nil })
+			return err
+		})
+	}
+	weight = 2
+	s.requireRun(t, "show -flow resumed", exitOK, `"step ship" has succeeded`, "resolve the step with a result")
+	s.requireRun(t, "doctor -flow", exitProblemFound, "2 runs are blocked", "mongostore resume -flow")
+
+	s.requireRun(t, "retry -flow resumed -yes", exitOK)
+	s.drain(t)
+	s.requireRun(t, "retry -flow -all -yes", exitOK)
+	s.drain(t)
+	s.requireRun(t, "pause -flow resumed resolved -yes", exitOK)
+	s.requireShell(t, "resolve resolved 'step ship' 3 -yes", exitOK)
+	s.requireRun(t, "resume resumed resolved -yes", exitOK) // only ends the pauses
+	s.drain(t)
+	require.Equal(t, runformat.Done, s.describe(t, "resolved").Summary.Status)
+	require.Equal(t, runformat.Retrying, s.describe(t, "resumed").Summary.Status)
+
+	s.requireChange(t, "resume resumed", 1)
+	s.drain(t)
+
+	require.Equal(t, runformat.Done, s.describe(t, "resumed").Summary.Status)
+	require.Equal(t, map[string]int{"resumed": 2, "resolved": 1}, attempts)
+}
