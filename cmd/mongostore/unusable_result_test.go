@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -11,6 +12,8 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
+	"github.com/execstore/mongostore/internal/testenv/storetest"
+	"github.com/execstore/mongostore/mongostoretest"
 )
 
 func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
@@ -27,7 +30,6 @@ func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
 	}
 	weight = 2
 	s.requireRun(t, "show -flow resumed", exitOK, `"step ship" has succeeded`, "resolve the step with a result")
-	s.requireRun(t, "doctor -flow", exitProblemFound, "2 runs are blocked", "mongostore resume -flow")
 
 	s.requireRun(t, "retry -flow resumed -yes", exitOK)
 	s.drain(t)
@@ -45,4 +47,23 @@ func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
 
 	require.Equal(t, runformat.Done, s.describe(t, "resumed").Summary.Status)
 	require.Equal(t, map[string]int{"resumed": 2, "resolved": 1}, attempts)
+}
+
+func TestDoctorSuggestsAResumeForUnusableResults(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFixture(t, mongotest.Standalone(t))
+	past := mongostoretest.NewClock(time.Now().Add(-time.Minute))
+	engine := storetest.NewEngine(t, s.openStore(t, mongostore.Config{Clock: past}), flow.Options{})
+	order := flow.Register(engine, "order", func(c *flow.Context, _ int) (float64, error) {
+		return flow.Step(c, "ship "+c.RunID(), func(context.Context) (float64, error) { return math.Inf(1), nil })
+	})
+	for _, id := range []string{"alice", "bob"} {
+		_, err := order.Start(t.Context(), id, 0)
+		require.NoError(t, err)
+	}
+	_, err := engine.Drain(t.Context())
+	require.NoError(t, err)
+
+	s.requireRun(t, "doctor -flow", exitProblemFound, "2 runs are blocked", "resume -yes -flow")
 }

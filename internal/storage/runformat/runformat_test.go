@@ -24,6 +24,7 @@ func TestParseReadsTheFieldsThatFlowStores(t *testing.T) {
 			Generation: bson.NewObjectID(), Input: value, FailedSteps: []string{"ship"}, ChildQueues: []string{"q"},
 			Calls:   map[string]runformat.CallState{"signal go#1": {Since: time.Now(), Signal: "go", Pending: true}},
 			Failure: runformat.Failure{Calls: []runformat.FailedCall{{Step: "ship"}}, Outcome: "down"},
+			Blocked: runformat.CallState{Pending: true},
 		},
 		Result: value, Signals: []runformat.Signal{{Name: "note", Payload: value}}, Cancel: true, Parent: runformat.ParentLink{Queue: "q"},
 		TimedOut: true, Tickets: []runformat.IssuedTicket{{ID: "t", State: runformat.TicketWaiting}},
