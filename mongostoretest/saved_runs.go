@@ -1,7 +1,6 @@
 package mongostoretest
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/textinput"
 	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -82,11 +82,7 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 	tb.Helper()
 	const remedy = "restore the file from version control, or create it with SaveRuns and the deployed code"
 	engine := savedRunsOf(tb, e)
-	var file runsFile[json.RawMessage]
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(bytes.TrimPrefix(text, []byte("\uFEFF")), &file)
-	}
+	file, err := readRunsFile(path)
 	switch {
 	case file.Format > runsFileFormat: // checked before err, because a newer format may fail to decode
 		tb.Fatalf("mongostoretest: %s has format %d, but this release reads only format %d; upgrade mongostore",
@@ -109,6 +105,19 @@ func CheckRuns(tb testing.TB, e *flow.Engine, path string) {
 			tb.Errorf("mongostoretest: run %d in %s is damaged: %v; %s", i+1, path, err, remedy)
 		}
 	}
+}
+
+func readRunsFile(path string) (file runsFile[json.RawMessage], err error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return file, err
+	}
+	text, err := textinput.Decode(data)
+	if err != nil {
+		return file, err
+	}
+	err = json.Unmarshal([]byte(text), &file)
+	return file, err
 }
 
 // isRunOfUser reports whether a saved run is not the own run of an editable schedule, which older files contain.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding/unicode"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -160,14 +161,16 @@ func TestCheckRunsValidatesTheFile(t *testing.T) {
 		return strings.Replace(valid, before, after, 1)
 	}
 	withUnknownMembers := regexp.MustCompile(`"(format|snapshot|id|kind)":`).ReplaceAllString(valid, `"later": [{}], $0`)
-	for _, text := range []string{"\uFEFF" + strings.ReplaceAll(valid, "\n", "\r\n"), withUnknownMembers} {
+	inUTF16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(valid)
+	require.NoError(t, err)
+	for _, text := range []string{"\uFEFF" + strings.ReplaceAll(valid, "\n", "\r\n"), inUTF16, withUnknownMembers} {
 		require.Empty(t, d.check(t, writeTempFile(t, text)))
 	}
 
 	const remedy = "; restore the file from version control, or create it with SaveRuns"
 	for want, texts := range map[string][]string{
 		"cannot read runs from PATH: .*" + remedy: {
-			"", valid[:len(valid)/2], valid + valid, "[]", `{"format": "1"}`, `{"format": 1, "runs": {}}`,
+			"", valid[:len(valid)/2], valid + valid, "[]", `{"format": "1"}`, `{"format": 1, "runs": {}}`, edit("WAITING", "\xff"),
 		},
 		"PATH has no format number or no runs" + remedy: {"null", "{}", `{"format": 1, "runs": []}`, edit(`"format": 1,`, "")},
 		"PATH has format 2, .*; upgrade mongostore":     {edit(`"format": 1`, `"format": 2`), `{"runs": {}, "format": 2}`},

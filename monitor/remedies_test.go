@@ -177,12 +177,25 @@ func TestRunRemedies(t *testing.T) {
 	require.Contains(t, discardAllDeadLetters(t, store, pages).Header.Get("Location"), "done=discarded+1")
 }
 
+func TestSignalWithAmbiguousJSONIsRefused(t *testing.T) {
+	t.Parallel()
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	for payload, want := range map[string]string{
+		`{"cents":4200,"cents":42}`: "line 1, column 15: duplicate object member name", `"\ud800 alone"`: "invalid surrogate pair",
+	} {
+		requireErrorPage(t, post(t, pages, runURL("r"), signalForm(t, pages, "r", payload)), http.StatusBadRequest, want)
+	}
+	require.NotContains(t, visibleText(t, pages, runURL("r")), "Unread signals")
+}
+
 func TestSignalNamesAsTyped(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
 	runs.Start(t, "r", nil, waitForGo)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
-	valid := signalForm(t, pages, "r", "\ufeff1\r\n")
+	valid := signalForm(t, pages, "r", " 1\r\n")
 	named := func(name string) url.Values {
 		form := maps.Clone(valid)
 		form.Set("name", name)

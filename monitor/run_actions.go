@@ -10,11 +10,11 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/textinput"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -22,7 +22,7 @@ import (
 func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	return m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		typedName := cmp.Or(r.form.Get("name"), r.form.Get("other")) // the radio button "Another name" submits an empty "name"
-		payload := admin.TrimInvisible(r.form.Get("payload"))
+		payload := r.typedJSON("payload")
 		formKey := r.form.Get("key")
 		if formKey == "" {
 			return "", invalidFormError("The form has no deduplication key.")
@@ -65,11 +65,14 @@ func signalFieldValue(name string) string {
 	return name
 }
 
+// typedJSON returns the text of a form field without the white space that JSON allows around a value.
+func (r *pageRequest) typedJSON(field string) string {
+	return strings.Trim(r.form.Get(field), " \t\r\n")
+}
+
 func validateJSON(field, value string) error {
-	err := json.Unmarshal([]byte(value), new(json.RawMessage))
-	if !utf8.ValidString(value) {
-		err = errors.New("invalid UTF-8")
-	} else if err == nil {
+	err := textinput.ValidateJSON(value)
+	if err == nil {
 		return nil
 	}
 	text := "Nothing was changed. The " + field + ` must be one JSON value, such as {"approved": true}, "text" or null.`

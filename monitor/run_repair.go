@@ -58,7 +58,7 @@ func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, e
 	if token == "" || len(selected) != 1 {
 		return "", invalidFormError("The form must come from the preview of one run.")
 	}
-	if result := admin.TrimInvisible(r.form.Get("result")); result != "" {
+	if result := r.typedJSON("result"); result != "" {
 		if err := validateJSON("result", result); err != nil {
 			return "", err
 		}

@@ -23,12 +23,13 @@ func (s *fixture) requireArgs(t *testing.T, code int, want string, args ...strin
 func TestMalformedJSONIsReportedWithItsPosition(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		`{"a":1,}`:                    "line 1, column 8: invalid character '}' looking for beginning of object key",
-		"{\r\n  \"é\": 1 2\r\n}":      "line 2, column 10: invalid character '2' after object key:value pair",
+		`{"a":1,}`:                    "line 1, column 8: invalid character '}'",
+		`{"cents":4200,"cents":42}`:   "line 1, column 15: duplicate object member name",
+		"{\r\n  \"é\": 1 2\r\n}":      "line 2, column 10: invalid character '2' after object value",
 		"{“a”:1}":                     "line 1, column 2: invalid character '“'",
 		"[1,é]":                       "line 1, column 4: invalid character 'é'",
-		`{"a":`:                       "line 1, column 6: unexpected end",
-		"tru":                         "line 1, column 4: unexpected end",
+		`{"a":`:                       "line 1, column 6: unexpected EOF",
+		"tru":                         "line 1, column 4: unexpected EOF",
 		"{}\n{}":                      "line 2, column 1: invalid character '{' after top-level value",
 		"[\n\"\ufffd\xff\"]":          "line 2, column 3: invalid UTF-8",
 		"mongodb://ann:s3cr3t@host/a": "line 1, column 1: invalid character 'm'",
@@ -40,12 +41,15 @@ func TestMalformedJSONIsReportedWithItsPosition(t *testing.T) {
 			}
 		}
 	}
-	(&fixture{}).requireArgs(t, exitUsage, "line 1, column 1: unexpected end", "start", "w", "r", "")
+	(&fixture{}).requireArgs(t, exitUsage, "line 1, column 1: unexpected EOF", "start", "w", "r", "")
 }
 
 func TestUnusableJSONOnStandardInputIsRejected(t *testing.T) {
 	t.Parallel()
-	for stdin, want := range map[string]string{"": "has no JSON", "\ufeff \r\n": "has no JSON", "\xff\xfe1": "middle of a UTF-16"} {
+	for stdin, want := range map[string]string{
+		"": "has no JSON", "\ufeff \r\n": "has no JSON", "\ufeff\"\xe9\"": "line 1, column 2: invalid UTF-8",
+		"\xff\xfe1\x002": "malformed at line 1, column 2", // truncated UTF-16
+	} {
 		(&fixture{stdin: stdin}).requireRun(t, "start w r -", exitUsage, want)
 	}
 	(&fixture{stdin: "1"}).requireRun(t, "signal - go -", exitUsage, "standard input can be read only once")

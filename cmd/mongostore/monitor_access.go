@@ -13,6 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/execstore/mongostore/internal/base/textinput"
 	"github.com/execstore/mongostore/internal/base/webserver"
 )
 
@@ -21,6 +22,8 @@ const (
 	defaultMonitorPort = "7070"
 	passwordVariable   = "MONGOSTORE_MONITOR_PASSWORD"
 	maxPasswordBytes   = 1024
+	// maxPasswordFileBytes holds more than the longest password even in UTF-16, so that a longer one is rejected instead of truncated.
+	maxPasswordFileBytes = 4 * maxPasswordBytes
 )
 
 // monitorAccess holds the flags that decide who can reach the monitor.
@@ -107,11 +110,11 @@ func (m *monitorAccess) readPassword(getenv func(string) string) (string, error)
 	password := getenv(passwordVariable)
 	source := passwordVariable
 	if m.passwordFile != "" {
-		content, err := readUpTo(m.passwordFile, 2*maxPasswordBytes)
+		content, err := readTextUpTo(m.passwordFile, maxPasswordFileBytes)
 		if err != nil {
 			return "", usageErrorf("cannot read -password-file: %s", cmp.Or(errors.Unwrap(err), err)) // omit the name, which may be the password itself
 		}
-		password = strings.TrimPrefix(content, "\uFEFF")
+		password = content
 		source = "-password-file"
 	} else if password == "" {
 		return "", nil
@@ -123,12 +126,16 @@ func (m *monitorAccess) readPassword(getenv func(string) string) (string, error)
 	return password, nil
 }
 
-func readUpTo(name string, limit int64) (string, error) {
+// readTextUpTo returns the text in the first limit bytes of a file.
+func readTextUpTo(name string, limit int64) (string, error) {
 	f, err := os.Open(name)
 	if err != nil {
 		return "", err
 	}
 	defer func() { _ = f.Close() }()
 	content, err := io.ReadAll(io.LimitReader(f, limit))
-	return string(content), err
+	if err != nil {
+		return "", err
+	}
+	return textinput.Decode(content)
 }

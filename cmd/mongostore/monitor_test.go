@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"io"
 	"net/http"
 	"net/url"
@@ -195,4 +196,23 @@ func TestMonitorRepairsNeedBothFlags(t *testing.T) {
 	s.startMonitor(t, "-actions").requireStatus(http.StatusForbidden, "?queue=-", rewind)
 	_, page := s.startMonitor(t, "-actions", "-repair-actions").request("?queue=-", rewind)
 	require.Contains(t, page, "Run not found")
+}
+
+func TestPasswordFileIsDecoded(t *testing.T) {
+	t.Parallel()
+	read := func(content string) (string, error) {
+		return (&monitorAccess{passwordFile: writeFile(t, content)}).readPassword(func(string) string { return "" })
+	}
+	longest := strings.Repeat("a", maxPasswordBytes)
+	for _, want := range []string{"päss word", longest} {
+		for _, content := range []string{want, "\ufeff" + want + "\n", encodeUTF16(binary.LittleEndian, "\ufeff"+want+"\r\n")} {
+			password, err := read(content)
+			require.NoError(t, err)
+			require.Equal(t, want, password)
+		}
+	}
+	for _, content := range []string{"p\xe4ss", "\ufeffp\xe4ss", encodeUTF16(binary.LittleEndian, "\ufeff"+longest+longest+longest)} {
+		_, err := read(content)
+		require.ErrorContains(t, err, "UTF-8")
+	}
 }

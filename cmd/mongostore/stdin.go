@@ -1,19 +1,17 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"io"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/execstore/mongostore/internal/base/shellword"
+	"github.com/execstore/mongostore/internal/base/textinput"
 )
 
 const (
@@ -63,7 +61,7 @@ func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 // order-7, although a stored ID may have that trailing space. The variants are such lines as written, with and without a carriage return or
 // byte order mark. A line in the format of -ids is unambiguous, and has no variants.
 func lineVariants(data []byte) (variants []string) {
-	text, _ := decodeText(data) // parseIDs has accepted data
+	text, _ := decodeStdin(data) // parseIDs has accepted data
 	for line := range strings.SplitSeq(text, "\n") {
 		for _, part := range slices.Compact(append([]string{line}, strings.Split(line, "\r")...)) {
 			for _, variant := range slices.Compact([]string{part, strings.TrimPrefix(part, "\ufeff")}) {
@@ -114,7 +112,7 @@ func parseIDs(data []byte) (ids []string, err error) {
 	if len(data) > maxStdinBytes {
 		return nil, usageErrorf("standard input must have at most %d MiB; split it", maxStdinBytes>>20)
 	}
-	text, err := decodeText(data)
+	text, err := decodeStdin(data)
 	if err != nil {
 		return nil, err
 	}
@@ -140,25 +138,12 @@ func parseIDs(data []byte) (ids []string, err error) {
 	return ids, nil
 }
 
-// decodeText converts UTF-16 with a byte order mark, which Windows PowerShell writes, and leaves other data alone.
-func decodeText(data []byte) (string, error) {
-	var order binary.ByteOrder
-	switch {
-	case bytes.HasPrefix(data, []byte{0xff, 0xfe}):
-		order = binary.LittleEndian
-	case bytes.HasPrefix(data, []byte{0xfe, 0xff}):
-		order = binary.BigEndian
-	default:
-		return string(data), nil
+func decodeStdin(data []byte) (string, error) {
+	text, err := textinput.Decode(data)
+	if err != nil {
+		return "", usageErrorf("cannot read standard input at %s; save it as UTF-8, or as UTF-16 with a byte order mark", err)
 	}
-	if len(data)%2 != 0 {
-		return "", usageErrorf("standard input ends in the middle of a UTF-16 character")
-	}
-	units := make([]uint16, len(data)/2)
-	for i := range units {
-		units[i] = order.Uint16(data[2*i:])
-	}
-	return string(utf16.Decode(units)), nil
+	return text, nil
 }
 
 var (

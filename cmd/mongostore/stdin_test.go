@@ -54,7 +54,7 @@ func TestParseIDs(t *testing.T) {
 	require.Equal(t, []string{"a b", "it's", "jsoné"}, ids)
 
 	for text, want := range map[string]string{
-		"a\n\n\xff": "line 3 of standard input is not text", encodeUTF16(binary.LittleEndian, "a\n"): "is not text", "\xff\xfea": "middle of a UTF-16",
+		"a\n\n\xff": "line 3, column 1: invalid UTF-8", encodeUTF16(binary.LittleEndian, "a\n"): "is not text",
 		"'a b'  for mailer": "not one quoted ID", `"a`: "not one quoted ID", "''": "not one quoted ID",
 		strings.Repeat("a\n", maxStdinIDs+1): "at most 1000000 IDs",
 	} {
