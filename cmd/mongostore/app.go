@@ -29,12 +29,11 @@ type app struct {
 	countsCompleted  bool // count completed deliveries too, which is slow if the outbox has many
 	guessesStatuses  bool // the application's Config.FinishedStatuses are unknown, so the defaults apply
 
-	commands      []subcommand // same as the package variable subcommands; a subcommand that used that would cause an initialization cycle
-	line          commandLine
-	uriSource     string   // the flag or variable that set uri
-	warnings      []string // printed by connect, so that a usage error before then remains a single line
-	stdinVariants []string // other IDs that the lines of standard input may mean; see lineVariants
-	foundNothing  bool     // a listing was empty
+	commands     []subcommand // same as the package variable subcommands; a subcommand that used that would cause an initialization cycle
+	line         commandLine
+	uriSource    string   // the flag or variable that set uri
+	warnings     []string // printed by connect, so that a usage error before then remains a single line
+	foundNothing bool     // a listing was empty
 
 	client         *mongo.Client
 	openedStore    filterExplainer   // nil until a store is opened

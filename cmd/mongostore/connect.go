@@ -142,7 +142,6 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	}
 	store, err := a.newExecutionBackend(ctx)
 	if err == nil {
-		err = a.rejectAmbiguousLines(ctx)
 		a.openedStore = store
 	}
 	return store, err
@@ -157,7 +156,6 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 		err = a.verifyCollectionExists(ctx, a.names.deliveries, indexes.Deliveries)
 	}
 	if err == nil {
-		err = a.rejectAmbiguousLines(ctx)
 		a.openedStore = store
 	}
 	return store, err

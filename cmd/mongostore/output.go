@@ -17,8 +17,6 @@ import (
 	"unicode/utf8"
 
 	"go.mongodb.org/mongo-driver/v2/event"
-
-	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 func (a *app) printf(format string, args ...any) { fmt.Fprintf(a.stdout, format, args...) }
@@ -129,7 +127,7 @@ func (a *app) printID(item any) error {
 	if !ok {
 		return usageErrorf("-ids cannot be used here, because the rows have no IDs")
 	}
-	_, err := fmt.Fprintln(a.stdout, shellword.Quote(identified.itemID()))
+	_, err := fmt.Fprintln(a.stdout, formatIDLine(identified.itemID()))
 	return err
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"slices"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -83,7 +82,7 @@ func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	found, err := a.findAnyID(ctx, a.names.executions, slices.Concat(ids, a.stdinVariants))
+	found, err := a.findAnyID(ctx, a.names.executions, ids)
 	if mongox.HasCode(err, mongox.CodeUnauthorized) { // the user may have privileges only on the queue
 		err = nil
 	}

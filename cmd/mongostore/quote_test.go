@@ -87,21 +87,6 @@ func TestSuggestedCommandIsInertWithItsBackquotes(t *testing.T) {
 	}
 }
 
-func TestPrintedIDsAreReadFromStdin(t *testing.T) {
-	t.Parallel()
-	printed := map[string]string{ // users may also write these forms, which Quote avoids
-		`'a\'\''; echo SECOND; #'`: `a\'; echo SECOND; #`, "=ls": "=ls", `'a\\b\'`: `a\\b\`, "'`a`'": "`a`", `$'a\t'`: `$'a\t'`,
-	}
-	for _, id := range awkwardIDs(t) {
-		printed[shellword.Quote(id)] = id
-	}
-	for line, id := range printed {
-		ids, err := parseIDs([]byte(line + "\n"))
-		require.NoError(t, err, line)
-		require.Equal(t, []string{id}, ids, line)
-	}
-}
-
 func TestQuotingStaysReadable(t *testing.T) {
 	t.Parallel()
 	for id, want := range map[string]string{

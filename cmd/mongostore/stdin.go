@@ -2,15 +2,10 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"io"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
-	"github.com/execstore/mongostore/internal/base/shellword"
 	"github.com/execstore/mongostore/internal/base/textinput"
 )
 
@@ -53,37 +48,7 @@ func (a *app) readStdinIDs(ctx context.Context) ([]string, error) {
 	if len(ids) == 0 { // without IDs, a subcommand such as requeue would act on everything that its flags select
 		return nil, &exitError{exitNotFound, "standard input has no IDs, so nothing was changed", ""}
 	}
-	a.stdinVariants = lineVariants(data)
 	return ids, nil
-}
-
-// lineVariants returns the other IDs that the lines of data may mean. parseIDs trims and unquotes each line, so it reads `order-7 ` as
-// order-7, although a stored ID may have that trailing space. The variants are such lines as written, with and without a carriage return or
-// byte order mark. A line in the format of -ids is unambiguous, and has no variants.
-func lineVariants(data []byte) (variants []string) {
-	text, _ := decodeStdin(data) // parseIDs has accepted data
-	for line := range strings.SplitSeq(text, "\n") {
-		for _, part := range slices.Compact(append([]string{line}, strings.Split(line, "\r")...)) {
-			for _, variant := range slices.Compact([]string{part, strings.TrimPrefix(part, "\ufeff")}) {
-				id, _ := parseIDLine(trimBlank(variant))
-				if variant != id && variant != shellword.Quote(id) || strings.Contains(variant, "\r") {
-					variants = append(variants, variant)
-				}
-			}
-		}
-	}
-	return variants
-}
-
-// rejectAmbiguousLines fails if a line of standard input was trimmed or unquoted, but the line as written is also a stored ID. Without this
-// check, the line `order-7 ` could delete order-7 instead of the execution whose ID ends with a space.
-func (a *app) rejectAmbiguousLines(ctx context.Context) error {
-	id, err := a.findAnyID(ctx, a.selectedCollection(), a.stdinVariants)
-	if id != "" {
-		return usageErrorf("standard input is ambiguous, because %s exists; put the ID that you mean in single quotes, "+
-			"or write it as -ids prints it", a.nameItem(id))
-	}
-	return err
 }
 
 // readAll reads r to its end, unless ctx ends first. It reads in a goroutine, because Ctrl-C only cancels ctx and does not interrupt a
@@ -117,19 +82,15 @@ func parseIDs(data []byte) (ids []string, err error) {
 		return nil, err
 	}
 	number := 0
-	for line := range strings.Lines(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)) {
+	for line := range strings.Lines(text) {
 		number++
-		line = trimBlank(line)
-		if line == "" {
+		if trimBlank(line) == "" {
 			continue
 		}
-		if !utf8.ValidString(line) || strings.Contains(line, "\x00") {
-			return nil, usageErrorf("line %d of standard input is not text in UTF-8, or in UTF-16 with a byte order mark", number)
-		}
-		id, ok := parseIDLine(line)
+		id, err := parseIDLine(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"))
 		switch {
-		case !ok:
-			return nil, usageErrorf("line %d of standard input starts with a quote, but is not one quoted ID; use -ids to list only IDs", number)
+		case err != nil:
+			return nil, usageErrorf("line %d of standard input %s", number, err)
 		case len(ids) == maxStdinIDs:
 			return nil, usageErrorf("standard input must have at most %d IDs; split it", maxStdinIDs)
 		}
@@ -144,42 +105,4 @@ func decodeStdin(data []byte) (string, error) {
 		return "", usageErrorf("cannot read standard input at %s; save it as UTF-8, or as UTF-16 with a byte order mark", err)
 	}
 	return text, nil
-}
-
-var (
-	singleQuotedPattern = regexp.MustCompile(`^'(?:[^']|'\\'')*'$`)
-	printfPattern       = regexp.MustCompile(`^"\$\(printf '[^']*'\)"$`)
-)
-
-// parseIDLine reverses shellword.Quote, and also unquotes a JSON string. A line without quotes is the ID itself.
-func parseIDLine(line string) (id string, ok bool) {
-	switch {
-	case printfPattern.MatchString(line):
-		id, ok = unescapeSingleQuoted(line[len(`"$(printf '`) : len(line)-len(`)"`)])
-		return shellword.Restore(id), ok
-	case strings.HasPrefix(line, `"`):
-		err := json.Unmarshal([]byte(line), &id)
-		return id, err == nil && id != ""
-	case singleQuotedPattern.MatchString(line):
-		return strings.ReplaceAll(line[1:len(line)-1], `'\''`, "'"), len(line) > 2
-	}
-	return line, !strings.HasPrefix(line, "'")
-}
-
-// unescapeSingleQuoted decodes the backslash escapes in the text after an opening quote.
-func unescapeSingleQuoted(rest string) (id string, ok bool) {
-	var text []byte
-	for rest != "'" {
-		r, multibyte, tail, err := strconv.UnquoteChar(rest, '\'')
-		if err != nil {
-			return "", false
-		}
-		rest = tail
-		if multibyte {
-			text = utf8.AppendRune(text, r)
-		} else {
-			text = append(text, byte(r))
-		}
-	}
-	return string(text), len(text) > 0
 }

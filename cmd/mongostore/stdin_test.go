@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/base/shellword"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -34,28 +33,13 @@ func TestParseIDsKeepsInvisibleCharactersOfAnID(t *testing.T) {
 	require.Equal(t, want, ids)
 }
 
-func TestParseIDs(t *testing.T) {
+func TestUnusableListOfIDsIsRejected(t *testing.T) {
 	t.Parallel()
-	want := []string{"o-1", "a b", "it's", " x ", "a\nb'\\\u202eé", "😀", `say "hi"`, "-", strings.Repeat("long ", 20_000)}
-	var printed string
-	for _, id := range want {
-		printed += "\r\n  " + shellword.Quote(id) + "\t\r\n"
-	}
-	for _, text := range []string{
-		printed, "\ufeff" + printed, strings.ReplaceAll(printed, "\r", ""), strings.ReplaceAll(printed, "\n", ""),
-		encodeUTF16(binary.LittleEndian, "\ufeff"+printed), encodeUTF16(binary.BigEndian, "\ufeff"+printed),
-	} {
-		ids, err := parseIDs([]byte(text))
-		require.NoError(t, err)
-		require.Equal(t, want, ids)
-	}
-	ids, err := parseIDs([]byte("a b\nit's\n\ufeff\"json\\u00e9\""))
-	require.NoError(t, err)
-	require.Equal(t, []string{"a b", "it's", "jsoné"}, ids)
-
+	whole := encodeUTF16(binary.LittleEndian, "\ufeffa\r\norder-12")
 	for text, want := range map[string]string{
-		"a\n\n\xff": "line 3, column 1: invalid UTF-8", encodeUTF16(binary.LittleEndian, "a\n"): "is not text",
-		"'a b'  for mailer": "not one quoted ID", `"a`: "not one quoted ID", "''": "not one quoted ID",
+		"a\n\n\xff":                          "line 3, column 1: invalid UTF-8",
+		"\ufeffa\nb\xff":                     "line 2, column 2: invalid UTF-8",
+		whole[:len(whole)-1]:                 "line 2 of standard input has U+0000 or U+FFFD",
 		strings.Repeat("a\n", maxStdinIDs+1): "at most 1000000 IDs",
 	} {
 		_, err := parseIDs([]byte(text))
@@ -110,11 +94,11 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 	leases, err := store.Claim(t.Context(), mongostore.ClaimOptions{})
 	require.NoError(t, err)
 	require.NoError(t, store.Retry(t.Context(), leases[0], 0, errors.New("refused")))
-	require.Equal(t, shellword.Quote(id)+"\n", s.run(t, "list", "-ids").out)
+	require.Equal(t, `"it's\n1"`+"\n", s.run(t, "list", "-ids").out)
 
 	s.stdin = s.run(t, "stuck", "-ids").out
 	for i := 2; i <= entries; i++ {
-		s.stdin += shellword.Quote(fmt.Sprintf("outbox:%s:%d", id, i)) + "\r\n"
+		s.stdin += formatIDLine(fmt.Sprintf("outbox:%s:%d", id, i)) + "\r\n"
 	}
 	s.requireDryRunThenChange(t, entries, "bury", "-", "-cause", "Gateway Timeout")
 	s.requireRun(t, "dead -cause gateway", exitOK, "-cause is case-sensitive, and must be a part of the error (did you mean Gateway?)")
@@ -128,38 +112,21 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 	s.requireDryRunThenChange(t, entries, "requeue", "-")
 }
 
-func TestLineThatIsAStoredIDIsNotReadAsAnother(t *testing.T) {
+func TestLineChangesOnlyTheItemThatItNames(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newStoreFixture(t)
-	commit(t, s.store, order{Header: mongostore.Header{ID: "order-7"}}, mongostore.Changes{})
-	for input, id := range map[string]string{
-		"order-7 \n": "order-7 ", "\ufefforder-7\n": "\ufefforder-7", "\ufefforder-7 \r\n": "order-7 ", "order-7\r\n": "order-7\r",
-		`"order-7"`: `"order-7"`, encodeUTF16(binary.LittleEndian, "\ufeff\torder-7\r\n"): "\torder-7",
-	} {
+	similar := []string{"order-7 ", "\ufefforder-7", "order-7\r", `"order-7"`, "'order-7'", "\torder-7"}
+	for _, id := range append(similar, "order-7") {
 		commit(t, s.store, order{Header: mongostore.Header{ID: id}}, mongostore.Changes{})
-		s.stdin = input
-		s.requireRun(t, "delete - -yes", exitUsage, "is ambiguous", shellword.Quote(id))
-		s.stdin = shellword.Quote(id) + "\r\n"
+	}
+	s.stdin = "order-7\norder-7 \n"
+	s.requireRun(t, "delete - -yes", exitUsage, "line 2 of standard input starts or ends with a space")
+	for _, id := range similar {
+		s.stdin = formatIDLine(id) + "\r\n"
 		s.requireRun(t, "delete - -yes", exitOK, "1 of 1")
 	}
-	s.stdin = "\ufefforder-7 \r\n"
+	require.Equal(t, "order-7\n", s.run(t, "list", "-ids").out)
+	s.stdin = encodeUTF16(binary.LittleEndian, "\ufefforder-7\r\n")
 	s.requireRun(t, "delete - -yes", exitOK, "1 of 1")
-}
-
-func TestAmbiguousLineStopsChangesOfRunsAndDeliveries(t *testing.T) {
-	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
-	runs := newFlowFixture(t, mongostore.Config{}, "")
-	runs.start(t, "r", "r ")
-	runs.stdin = "r \n"
-	for _, line := range []string{"terminate -", "cancel -", "signal - approval", "discard-signals - approval", "resume -", "delete -flow -"} {
-		runs.requireRun(t, line+" -yes", exitUsage, "is ambiguous")
-	}
-	events := newFixture(t, mongotest.ReplicaSet(t))
-	publish(t, events.setUpOutbox(t), "", "e", "e ")
-	events.stdin = "mailer:e \n"
-	for _, name := range []string{"bury", "discard", "requeue", "interrupt"} {
-		events.requireRun(t, name+" -outbox - -yes", exitUsage, "is ambiguous")
-	}
 }
