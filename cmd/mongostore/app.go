@@ -36,7 +36,6 @@ type app struct {
 	foundNothing bool     // a listing was empty
 
 	client         *mongo.Client
-	openedStore    filterExplainer   // nil until a store is opened
 	executionStore *mongostore.Store // nil until the execution store is opened
 	deleteCounter  deleteCounter
 	readsSecondary atomic.Bool // the connection is direct, and its server is a secondary
@@ -57,10 +56,10 @@ func (a *app) runCommandLine(ctx context.Context, words []string) error {
 	}
 	cmd := findSubcommand(words[0])
 	if cmd == nil {
-		return a.explainFailure(ctx, unknownCommandError(words[0]))
+		return unknownCommandError(words[0])
 	}
 	cmd, words = a.line.applySecondWord(cmd, words[1:])
-	return a.explainFailure(ctx, a.runSubcommand(ctx, cmd, words))
+	return a.runSubcommand(ctx, cmd, words)
 }
 
 func (a *app) readEnvironment() {

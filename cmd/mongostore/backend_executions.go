@@ -21,8 +21,7 @@ type executionBackend struct {
 	engine *flow.Engine // nil unless Store holds a queue of workflow runs
 
 	deadByOwner, pendingByOwner entryCache
-	unlistedStatuses            []string // the values of -status that no listed row has had; explainStatuses checks them
-	schedulesToStop             int      // how many of the runs selected for cancel or terminate are schedules
+	schedulesToStop             int // how many of the runs selected for cancel or terminate are schedules
 }
 
 func (x *executionBackend) readStats(ctx context.Context) (storeStats, error) {

@@ -140,11 +140,7 @@ func (a *app) openExecutions(ctx context.Context) (*executionBackend, error) {
 	if err := a.verifyCollectionExists(ctx, a.names.executions, indexes.Executions); err != nil {
 		return nil, err
 	}
-	store, err := a.newExecutionBackend(ctx)
-	if err == nil {
-		a.openedStore = store
-	}
-	return store, err
+	return a.newExecutionBackend(ctx)
 }
 
 func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
@@ -154,9 +150,6 @@ func (a *app) openOutbox(ctx context.Context) (*outboxBackend, error) {
 	store, err := a.newOutboxBackend()
 	if err == nil {
 		err = a.verifyCollectionExists(ctx, a.names.deliveries, indexes.Deliveries)
-	}
-	if err == nil {
-		a.openedStore = store
 	}
 	return store, err
 }

@@ -3,14 +3,13 @@ package main
 import (
 	"errors"
 	"flag"
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/shellword"
 )
 
 // commandLine parses the flags and arguments of the program. It accepts the syntax of package flag, with three differences. Flags may
@@ -28,10 +27,6 @@ type commandLine struct {
 	// same command is suggested for a queue.
 	queryFlags   string
 	hasSeparator bool // "--" precedes some of args
-
-	// suspicion describes a likely typing error in valid input, such as typographic quotes around an ID. It is reported only if the command
-	// fails or finds nothing, because a stored ID may really look like that.
-	suspicion string
 }
 
 var globalFlagNames = flagNames((&app{}).globalFlagSet(""))
@@ -79,9 +74,8 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 				return nil, err
 			}
 			continue
-		}
-		if err := c.rejectTypographicDash(word); err != nil {
-			return nil, err
+		case word != "-" && shellword.NeedsSeparator(word): // as an argument, a pasted "–rerun" would become the ID of a new run
+			return nil, usageErrorf("a flag must start with a hyphen (-); put -- before an argument that starts with another dash")
 		}
 		if c.cmd == nil {
 			return words, nil
@@ -89,7 +83,6 @@ func (c *commandLine) parse(words []string) (rest []string, err error) {
 		if word == "-" {
 			c.stdinIndex = append(c.stdinIndex, len(c.args))
 		}
-		c.suspectPastedText("an argument", word)
 		c.args = append(c.args, word)
 		words = words[1:]
 	}
@@ -133,12 +126,6 @@ func (c *commandLine) parseFlag(words []string) (rest []string, err error) {
 	default:
 		value = rest[0]
 		rest = rest[1:]
-		if next, _, _ := strings.Cut(strings.TrimLeft(value, "-"), "="); strings.HasPrefix(value, "-") && c.flags.Lookup(next) != nil {
-			c.suspect("-%s took -%s as its value, perhaps because a variable is unset", name, next)
-		}
-		if len(rest) > 0 && strings.HasSuffix(value, ",") {
-			c.suspect("the value of -%s ends with a comma; put quotes around a list that has spaces", name)
-		}
 	}
 	if err != nil {
 		return nil, err
@@ -147,7 +134,6 @@ func (c *commandLine) parseFlag(words []string) (rest []string, err error) {
 }
 
 func (c *commandLine) set(f *flag.Flag, value string) error {
-	c.suspectPastedText("the value of -"+f.Name, value)
 	getter, isSingleValued := f.Value.(flag.Getter) // the flags of FlagSet.Func and FlagSet.Var handle repeats themselves
 	if previous, repeated := c.given[f.Name]; repeated && previous != value && isSingleValued && isFilter(f) {
 		return usageErrorf("-%s was given twice with different values, but takes only one", f.Name)
@@ -225,15 +211,10 @@ func normalizeValue(current any, text string) (string, error) {
 }
 
 // checkWordAfterBool catches a mistake such as "-yes false". A Boolean flag takes no separate value, so that would set -yes and pass
-// "false" as an ID. It is an error if the subcommand changes data, and is otherwise only recorded in c.suspicion.
+// "false" as an ID. Only a subcommand that reads accepts it.
 func (c *commandLine) checkWordAfterBool(name, word string) error {
-	isWord := isBoolWord(word)
-	const advice = "-%[1]s takes no separate value; write -%[1]s or -%[1]s=false"
-	switch {
-	case isWord && c.cmd != nil && c.cmd.changesData:
-		return usageErrorf(advice+", or put -- before the arguments", name)
-	case isWord, word == "0", word == "1":
-		c.suspect(advice, name)
+	if isBoolWord(word) && (c.cmd == nil || c.cmd.changesData) {
+		return usageErrorf("-%[1]s takes no separate value; write -%[1]s or -%[1]s=false, or put -- before the arguments", name)
 	}
 	return nil
 }
@@ -268,40 +249,6 @@ func (c *commandLine) unknownFlagError(name string) error {
 		return usageErrorf("%s, which is a flag of %s", problem, strings.Join(owners, ", "))
 	}
 	return usageErrorf("%s", problem)
-}
-
-// rejectTypographicDash rejects a flag whose dash a word processor or a chat program has replaced.
-func (c *commandLine) rejectTypographicDash(word string) error {
-	const dashes = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212\uff0d"
-	trimmed := strings.TrimLeft(word, dashes)
-	if name, _, _ := strings.Cut(trimmed, "="); trimmed != word && (c.flags.Lookup(name) != nil || name == "help") {
-		return usageErrorf("-%s was written with a typographic dash; type it with a hyphen", name)
-	}
-	return nil
-}
-
-func (c *commandLine) suspectPastedText(subject, text string) {
-	switch {
-	case strings.Trim(text, admin.TypographicQuotes) != text:
-		c.suspect("%s has typographic quotes, which the shell does not remove; use ' instead", subject)
-	case admin.TrimInvisible(text) != text:
-		c.suspect("%s starts or ends with a space or an invisible character", subject)
-	}
-}
-
-// suspect sets c.suspicion unless it is already set, because later typing errors usually follow from the first.
-func (c *commandLine) suspect(format string, args ...any) {
-	if c.suspicion == "" {
-		c.suspicion = fmt.Sprintf(format, args...)
-	}
-}
-
-// filter returns the value of the filter with the given name, or "" if there is none.
-func (c *commandLine) filter(name string) string {
-	if value, given := c.given[name]; given && isFilter(c.flags.Lookup(name)) {
-		return value
-	}
-	return ""
 }
 
 // isSet reports whether the subcommand has a Boolean flag with the given name, and it is true.

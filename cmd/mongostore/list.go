@@ -2,17 +2,37 @@ package main
 
 import (
 	"context"
+	"encoding/json/v2"
 	"flag"
+	"slices"
 	"strings"
+
+	"github.com/execstore/mongostore/internal/admin"
 )
 
 type listFilter struct {
-	statuses                            []string // the value of each -status flag, which may be a comma-separated list
+	statuses                            []string
 	definitionID, parentID, idPrefix    string
 	labels                              labelFlags
 	handlerName, eventKey, eventType    string
 	paused, finished, unreachedPayments bool
 	restored                            bool
+}
+
+// addStatuses adds the statuses in a value of -status, which is a list. A status that contains a comma is written alone, as a JSON string.
+func (f *listFilter) addStatuses(value string) error {
+	statuses := admin.SplitList(value)
+	if strings.HasPrefix(value, `"`) {
+		statuses = []string{""}
+		if json.Unmarshal([]byte(value), &statuses[0]) != nil {
+			return errStatusSyntax
+		}
+	}
+	if slices.Contains(statuses, "") {
+		return errStatusSyntax
+	}
+	f.statuses = append(f.statuses, statuses...)
+	return nil
 }
 
 type labelFlags map[string]string
@@ -32,6 +52,7 @@ func (l labelFlags) Set(text string) error {
 }
 
 var (
+	errStatusSyntax   = usageErrorf("must be a status, a list such as A,B, or one status as a JSON string")
 	errLabelSyntax    = usageErrorf("must be KEY=VALUE")
 	errDuplicateLabel = usageErrorf("has two values for one key, but each label key may be given only once")
 )
@@ -48,7 +69,7 @@ var listCmd = subcommand{
 
 func listCommand(flags *flag.FlagSet) commandFunc {
 	f := listFilter{labels: labelFlags{}}
-	statuses := addRepeatableFlag(flags, "status", "only this `STATUS`, or any of a list such as A,B")
+	flags.Func("status", "only this `STATUS`, or any of a list such as A,B; repeatable", f.addStatuses)
 	flags.StringVar(&f.definitionID, "definition", "", "only executions of definition `ID`")
 	flags.StringVar(&f.parentID, "parent", "", "only children of execution `ID`")
 	flags.StringVar(&f.idPrefix, "begins", "", "only executions whose ID starts with `TEXT`")
@@ -66,7 +87,6 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		f.statuses = *statuses
 		noun, _ := a.itemNouns()
 		t := a.newTableWriter(store.listColumns())
 		hasLimitWait := false

@@ -4,11 +4,9 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 // executionRow is an execution as the list subcommand prints it. Scripts depend on its JSON field names.
@@ -70,12 +68,7 @@ func (e executionRow) tableCells(a *app) []string {
 
 func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[listRow, error] {
 	return func(yield func(listRow, error) bool) {
-		statuses, err := x.resolveStatuses(ctx, f.statuses)
-		if err != nil {
-			yield(nil, err)
-			return
-		}
-		x.unlistedStatuses = slices.Clone(statuses)
+		statuses := slices.Compact(slices.Sorted(slices.Values(f.statuses)))
 		opts := mongostore.ListOptions{
 			Statuses: statuses, DefinitionID: f.definitionID, ParentID: f.parentID, IDPrefix: f.idPrefix, Labels: f.labels,
 			Paused: f.paused || f.restored,
@@ -96,43 +89,10 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 				return
 			}
 			for _, s := range page {
-				x.unlistedStatuses = slices.DeleteFunc(x.unlistedStatuses, func(status string) bool { return status == s.Status })
 				if !yield(newExecutionRow(s), nil) {
 					return
 				}
 			}
 		}
 	}
-}
-
-// resolveStatuses splits the values of -status at commas, and removes the spaces around each status. An application's own status may
-// contain commas or spaces, so a value that equals a stored status is kept as it is.
-func (x *executionBackend) resolveStatuses(ctx context.Context, values []string) (statuses []string, err error) {
-	for _, value := range values {
-		parts := strings.Split(value, ",")
-		if len(parts) == 1 && admin.TrimInvisible(value) == value || admin.TrimInvisible(value) == "" {
-			statuses = append(statuses, value)
-			continue
-		}
-		switch stored, err := x.HasMatch(ctx, mongostore.ListOptions{Statuses: []string{value}}); {
-		case err != nil:
-			return nil, err
-		case stored:
-			parts = []string{value}
-		case len(parts) == 1 && trimBlank(value) == value:
-			parts = []string{admin.TrimInvisible(value)}
-		default:
-			if len(parts) == 1 {
-				// Trim only white space, byte order marks and zero-width spaces for now, so that the recursive call looks that form up before it trims
-				// more. A stored status may end with an invisible character that TrimInvisible would remove, as some emoji do.
-				parts[0] = trimBlank(value)
-			}
-			if parts, err = x.resolveStatuses(ctx, parts); err != nil {
-				return nil, err
-			}
-		}
-		statuses = append(statuses, parts...)
-	}
-	slices.Sort(statuses)
-	return slices.Compact(statuses), nil
 }

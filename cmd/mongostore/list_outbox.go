@@ -42,18 +42,16 @@ func (d *outboxBackend) listRows(ctx context.Context, f listFilter) iter.Seq2[li
 	}
 }
 
-// parseDeliveryStatuses splits the values of -status. It ignores case, because the statuses are a fixed set.
+// parseDeliveryStatuses returns the values of -status without repeats. It ignores case, because the statuses are a fixed set.
 func parseDeliveryStatuses(values []string) (statuses []string, err error) {
 	for _, value := range values {
-		for part := range strings.SplitSeq(value, ",") {
-			status := strings.ToLower(admin.StripPasted(part))
-			if !slices.Contains(admin.DeliveryStatuses, status) {
-				hint := didYouMean(nearestName(status, admin.DeliveryStatuses))
-				return nil, usageErrorf("with -outbox, -status must be waiting, pending, processing, completed or dead%s", hint)
-			}
-			if !slices.Contains(statuses, status) {
-				statuses = append(statuses, status)
-			}
+		status := strings.ToLower(value)
+		if !slices.Contains(admin.DeliveryStatuses, status) {
+			hint := didYouMean(nearestName(status, admin.DeliveryStatuses))
+			return nil, usageErrorf("with -outbox, -status must be waiting, pending, processing, completed or dead%s", hint)
+		}
+		if !slices.Contains(statuses, status) {
+			statuses = append(statuses, status)
 		}
 	}
 	return statuses, nil

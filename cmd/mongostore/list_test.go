@@ -53,20 +53,18 @@ func TestListFiltersAsTyped(t *testing.T) {
 	require.NoError(t, err)
 	s.requireListings(t, []listCase{
 		{"list -status WAITING,_FAILED", "f w", ""},
-		{"list -status WAITING -status FAILED -status _WAITING_", "f w", ""},
-		{"list -status paid,_late", "comma", ""},
-		{"list -status paid,_late -status paid", "comma paid", ""},
-		{"list -status FAILED,_DONE", "f space", ""},
-		{"list -status waiting", "", "no execution has the status waiting (did you mean WAITING?)"},
-		{"list -status WAITING,FAILD", "w", "no execution has the status FAILD (did you mean FAILED?)"},
+		{"list -status WAITING -status FAILED -status WAITING", "f w", ""},
+		{"list -status paid,_late", "paid", ""},
+		{`list -status "paid,_late"`, "comma", ""},
+		{`list -status "paid,_late" -status paid`, "comma paid", ""},
+		{"list -status FAILED,_DONE", "d1 d2 f", ""},
+		{"list -status _DONE", "space", ""},
+		{"list -status WAITING,FAILD", "w", ""},
 		{"list -status WAITING,FAILED -begins w", "w", ""},
-		{"list -status NEW", "", "in use: ' DONE', DONE, FAILED, WAITING, paid, 'paid, late'"},
-		{"list -status -flow", "", "-status took -flow as its value"},
-		{"list -definition Chekout", "", "did you mean checkout?"},
-		{"list -parent W_", "", "no execution has the parent 'W ' (did you mean w?)"},
-		{"list -begins COM", "", "no ID begins with COM (did you mean com?)"},
-		{"list -label Step_=_waitng", "", "did you mean step=WAITING?"},
-		{"list -label step=DONE,a=b", "", "repeat -label"},
+		{"list -status waiting", "", "no execution matches"},
+		{"list -status WAITING_", "", "no execution matches"},
+		{"list -parent w_", "", "no execution matches"},
+		{"list -label step=DONE,a=b", "", "no execution matches"},
 		{"list -begins w -limit -5", "w", "-limit is negative"},
 		{"list -begins w -outbox-prefix other", "w", "-outbox-prefix is ignored without -outbox"},
 		{"list -paused", "w", ""},
@@ -80,7 +78,6 @@ func TestListFiltersAsTyped(t *testing.T) {
 	s.requireRun(t, "list", exitOK, "WAITING (paused)")
 	s.requireRun(t, "list -paused -json", exitOK, `"paused_at":"`)
 	s.requireRun(t, "list -finished -limit 1", exitOK, "FINISHED  STATUS", "\n4m  ", "truncated")
-	require.Contains(t, s.run(t, "show", "w ").err, "an argument starts or ends with a space")
 }
 
 func TestOutboxFiltersAsTyped(t *testing.T) {
@@ -94,11 +91,7 @@ func TestOutboxFiltersAsTyped(t *testing.T) {
 	s.requireListings(t, []listCase{
 		{"list -outbox -status Waiting,_DEAD -status dead", "mailer:3 mailer:1", ""},
 		{"list -outbox -status waiting -status dead -key bob", "mailer:1 mailer:3", ""},
-		{"list -outbox -handler Mailer", "", "no delivery has the handler Mailer (did you mean mailer?)"},
-		{"dead -outbox -handler packer", "", "in use: mailer"},
-		{"dead -outbox -cause no_such", "", "did you mean 'No such'?"},
-		{"list -outbox -key Bob", "", "did you mean bob?"},
-		{"list -outbox -type order.payd", "", "did you mean order.paid?"},
+		{"list -outbox -handler Mailer", "", "no delivery matches"},
 		{"dead -outbox -prefix other", "mailer:1", "-prefix is ignored with -outbox"},
 	})
 	s.requireRun(t, "list -outbox -status dead,pendng", exitUsage, "did you mean pending?")

@@ -53,7 +53,6 @@ func (a *app) rejectMistake(argument, mistake string) error {
 	if mistake == "" || a.line.isSet("verbatim") {
 		return nil
 	}
-	a.line.suspicion = "" // the suspicion would usually describe the same mistake again
 	advice := "correct it, or to use it as it is, add -verbatim"
 	if a.line.hasSeparator {
 		advice += " before --"

@@ -13,14 +13,13 @@ import (
 const retryEffect = "be retried now"
 
 var retryCmd = subcommand{
-	name:              "retry",
-	argsSynopsis:      "[ID...]",
-	maxArgs:           -1,
-	defineFlags:       retryCommand,
-	changesData:       true,
-	causeSelectsStuck: true,
-	summary:           "retry failing work now instead of after its backoff",
-	help:              executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
+	name:         "retry",
+	argsSynopsis: "[ID...]",
+	maxArgs:      -1,
+	defineFlags:  retryCommand,
+	changesData:  true,
+	summary:      "retry failing work now instead of after its backoff",
+	help:         executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
 }
 
 func retryCommand(flags *flag.FlagSet) commandFunc {

@@ -101,9 +101,7 @@ func TestIDsArePipedBetweenCommands(t *testing.T) {
 		s.stdin += formatIDLine(fmt.Sprintf("outbox:%s:%d", id, i)) + "\r\n"
 	}
 	s.requireDryRunThenChange(t, entries, "bury", "-", "-cause", "Gateway Timeout")
-	s.requireRun(t, "dead -cause gateway", exitOK, "-cause is case-sensitive, and must be a part of the error (did you mean Gateway?)")
-	s.requireRun(t, "requeue -cause “Timeout” -yes", exitNotFound, "did you mean Timeout?", "typographic quotes")
-	s.requireRun(t, "dead -execution it", exitOK, "no execution has the ID it\n")
+	s.requireRun(t, "requeue -cause “Timeout” -yes", exitNotFound)
 	s.requireRun(t, "requeue -all -execution=", exitUsage, "-execution must not be empty")
 
 	s.stdin = s.run(t, "dead", "-ids").out

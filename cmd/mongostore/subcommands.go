@@ -68,7 +68,6 @@ type subcommand struct {
 	needsNoServer bool // it never connects
 
 	opensBothStores       bool // it uses both -prefix and -outbox-prefix, so neither causes a warning
-	causeSelectsStuck     bool // the hint for a misspelled -cause searches stuck entries instead of dead letters
 	triesQueuesIfNotFound bool // if its store or ID does not exist, it is repeated on each queue to suggest -flow or -queue
 	triesQueuesIfEmpty    bool // likewise if its listing is empty
 

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -60,6 +61,11 @@ func (e *Executions) FindSummary(ctx context.Context, id string) (*mongostore.Su
 	}
 	return &page.Items[0], nil
 }
+
+var listSeparatorPattern = regexp.MustCompile(` *, *`)
+
+// SplitList splits a filter's list of values at each comma and the spaces around it. It removes no other spaces, and keeps empty values.
+func SplitList(list string) []string { return listSeparatorPattern.Split(list, -1) }
 
 // IsInvisible reports whether r is a control or format character, such as a line break or a zero-width space.
 func IsInvisible(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Cf) }

@@ -37,3 +37,10 @@ func TestPluralize(t *testing.T) {
 		require.Equal(t, want, admin.Pluralize(n, "run is", "runs are"))
 	}
 }
+
+func TestSplitList(t *testing.T) {
+	t.Parallel()
+	for list, want := range map[string][]string{"": {""}, " a b ": {" a b "}, "a,b , c": {"a", "b", "c"}, ",": {"", ""}, "a, ": {"a", ""}} {
+		require.Equal(t, want, admin.SplitList(list), list)
+	}
+}
