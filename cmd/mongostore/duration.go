@@ -24,8 +24,8 @@ var (
 	errDurationCalendar = errors.New("cannot be in months or years, whose length varies; use days, such as 180d")
 	errDurationCapitalM = errors.New("has the unit M, which may mean minutes or months; use m for minutes, or days, such as 180d")
 	errDurationComma    = errors.New("must not have a comma in a number; write 1.5d or 1000d")
-	errDateSyntax       = errors.New("must be a valid date such as 2026-01-31, or a time such as 2026-01-31T12:00:00Z")
-	errDateInFuture     = errors.New("must not be in the future; a time without a zone is in UTC")
+	errDateSyntax       = errors.New("must be a valid date such as 2026-01-31, or a time with seconds and a zone, such as 2026-01-31T12:00:00Z")
+	errDateInFuture     = errors.New("must not be in the future; a date is in UTC")
 )
 
 // durationUnit is a unit of time with the names by which users may write it.
@@ -138,15 +138,12 @@ func parseCutoff(text string, now time.Time) (time.Time, error) {
 	return t, nil
 }
 
-// parseTime parses a date, or a time in RFC 3339 or as the command prints it. The default zone is UTC, so that
-// the result does not depend on the machine.
+// parseTime parses a time in RFC 3339 or as the command prints it, or a date. A date is in UTC, so that the result does not depend on the
+// machine.
 func parseTime(text string) (time.Time, error) {
-	text = strings.Replace(strings.TrimSuffix(strings.ToUpper(text), " UTC"), " ", "T", 1)
-	for _, clock := range []string{"", "T15:04", "T15:04:05"} {
-		for _, zone := range []string{"", "Z07:00", "Z0700", " Z07:00", " Z0700"} {
-			if t, err := time.Parse(time.DateOnly+clock+zone, text); err == nil && (clock != "" || zone == "") {
-				return t, nil
-			}
+	for _, layout := range []string{time.RFC3339, printedTimeLayout, time.DateOnly} {
+		if t, err := time.Parse(layout, text); err == nil {
+			return t, nil
 		}
 	}
 	return time.Time{}, errDateSyntax

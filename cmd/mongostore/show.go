@@ -147,7 +147,9 @@ func (d executionDetails) waitReason(now time.Time) string {
 	return "entries are due but unclaimed; check that a relay is running"
 }
 
-func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }
+const printedTimeLayout = "2006-01-02 15:04:05Z07:00"
+
+func formatTime(t time.Time) string { return t.UTC().Format(printedTimeLayout) }
 
 func (d executionDetails) print(a *app) {
 	a.printf("%s\n", shellQuoteID(d.ID))
