@@ -1,19 +1,19 @@
 package monitor
 
 import (
+	"math"
 	"strconv"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/admin"
 )
 
 // timelineStep is the template data for one step of an execution's history. A step is a document whose fields
 // the application chooses.
 type timelineStep struct {
-	At     timeView // when the step was committed, or else the step's own timestamp; unset if neither is known
+	At     timeView // when the step was committed; unset if that is not stored
 	Index  string
 	Fields []namedValue
 	// Nested holds the step's fields whose values are documents or arrays. If Options.Payload is set, Nested
@@ -35,22 +35,13 @@ func (m *monitor) timelineSteps(r *pageRequest, inspection *mongostore.Inspectio
 func (m *monitor) newTimelineStep(r *pageRequest, inspection *mongostore.Inspection, raw bson.Raw, committed time.Time) timelineStep {
 	var nested bson.D
 	elements, _ := raw.Elements() // malformed elements are not shown
-	timeIndex := -1
-	stepTime := committed
-	if committed.IsZero() {
-		timeIndex, stepTime = admin.FindStepTime(elements)
-	}
-	s := timelineStep{At: r.newTimeView(stepTime)}
-	for i, e := range elements {
+	s := timelineStep{At: r.newTimeView(committed)}
+	for _, e := range elements {
 		name := e.Key()
 		value := e.Value()
-		switch at := admin.ParseStepTime(e); {
+		switch {
 		case name == "index":
 			s.Index = formatScalar(value)
-		case i == timeIndex && !at.IsZero(): // this field is the step's time, which At already shows
-		case !at.IsZero() && at.Sub(committed).Abs() < time.Second: // omit a timestamp that only repeats the commit time in At
-		case !at.IsZero(): // show any other timestamp under its field's name
-			s.Fields = append(s.Fields, namedValue{name, r.newTimeView(at).Exact()})
 		case isEmptyValue(value):
 		case isDocumentOrArray(value):
 			nested = append(nested, bson.E{Key: name, Value: value})
@@ -91,6 +82,9 @@ func formatScalar(v bson.RawValue) string {
 		return strconv.FormatInt(n, 10)
 	}
 	if f, ok := v.DoubleOK(); ok {
+		if size := math.Abs(f); size >= 1 && size < 1e21 { // an exponent makes an amount or a Unix time hard to read
+			return strconv.FormatFloat(f, 'f', -1, 64)
+		}
 		return strconv.FormatFloat(f, 'g', -1, 64)
 	}
 	return v.String()

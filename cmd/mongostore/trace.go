@@ -8,7 +8,6 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 )
 
@@ -72,23 +71,19 @@ func (x *executionBackend) printTrace(ctx context.Context, id string, steps []bs
 }
 
 // printTraceStep prints one step of an execution's trace (its recorded history). The output has the step's
-// number, its commit time, and then its fields. If the commit time is unknown, a time among the fields takes its place.
+// number, its commit time, and then its fields. An unknown commit time is left blank.
 func (a *app) printTraceStep(step bson.Raw, committedAt time.Time) {
 	elements, _ := step.Elements() // a malformed step yields the elements that could be parsed
-	timeIndex, ownTime := admin.FindStepTime(elements)
 	at := strings.Repeat(" ", len(time.DateTime)+1)
 	if !committedAt.IsZero() {
 		at = formatTime(committedAt)
-		timeIndex = -1
-	} else if timeIndex >= 0 {
-		at = formatTime(ownTime)
 	}
 	index, _ := rawbson.WholeNumber(step.Lookup("index"))
 	a.printf("%5d  %s", index, at)
 	column := 7 + len(at)
 	const indent = 29
-	for i, e := range elements {
-		if i == timeIndex || e.Key() == "index" {
+	for _, e := range elements {
+		if e.Key() == "index" {
 			continue
 		}
 		field := a.fitToTerminalWidth(e.Key()+"="+formatBSONValue(e.Value()), indent)

@@ -28,11 +28,11 @@ func TestTracePrintsCommitTimes(t *testing.T) {
 	require.Equal(t, map[string]any{"event": "paid", "index": 0.0}, s.run(t, "trace", "-json", "o").jsonLines(t)[0])
 }
 
-func TestTraceStepWithoutCommitTimeUsesItsOwnTime(t *testing.T) {
+func TestTraceStepWithoutCommitTimeHasNoTime(t *testing.T) {
 	t.Parallel()
 	step, err := bson.Marshal(bson.D{{Key: "at", Value: 1_700_000_000}, {Key: "event", Value: "paid"}})
 	require.NoError(t, err)
 	var out strings.Builder
 	(&app{processEnvironment: processEnvironment{stdout: &out}}).printTraceStep(step, time.Time{})
-	require.Equal(t, "    0  2023-11-14 22:13:20Z  event=paid\n", out.String())
+	require.Equal(t, "    0"+strings.Repeat(" ", 24)+"at=1700000000  event=paid\n", out.String())
 }
