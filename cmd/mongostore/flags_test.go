@@ -52,7 +52,7 @@ func TestTypingErrorsAreRejectedWithTheReason(t *testing.T) {
 		"purge -older '' -yes":             "-older must not be empty",
 		"signal r go -key _ -yes":          "-key must not be empty",
 		"list -ids -parent ''":             "-parent must not be empty",
-		"list -ids -status ''":             "-status: must be a status",
+		"list -ids -status ''":             "-status must not be empty",
 		"monitor -password-file ''":        "-password-file must not be empty",
 		"list -ids -json":                  "-ids cannot be used with -json",
 		"dead -ids -causes":                "-ids cannot be used with -causes",

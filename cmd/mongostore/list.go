@@ -21,6 +21,9 @@ type listFilter struct {
 
 // addStatuses adds the statuses in a value of -status, which is a list. A status that contains a comma is written alone, as a JSON string.
 func (f *listFilter) addStatuses(value string) error {
+	if value == "" { // rejectBlankFlags reports it
+		return nil
+	}
 	statuses := admin.SplitList(value)
 	if strings.HasPrefix(value, `"`) {
 		statuses = []string{""}

@@ -63,7 +63,7 @@ func TestSchedulesListsEditableSchedulesInPages(t *testing.T) {
 	s.drain(t)
 
 	require.Equal(t, 1+1+defaultRowLimit, strings.Count(s.requireRun(t, "schedules", exitOK, "output truncated").out, "\n"))
-	require.Equal(t, "'schedule fixed'\n'cron report/acme'\n", s.requireRun(t, "schedules -ids -limit 2", exitOK).out)
+	require.Equal(t, "schedule fixed\ncron report/acme\n", s.requireRun(t, "schedules -ids -limit 2", exitOK).out)
 	require.NoError(t, schedules.Set(t.Context(), "acme", cron.Spec{Cron: "@daily"}))
 	require.NoError(t, schedules.Delete(t.Context(), "c00000"))
 	s.requireShell(t, "cancel -yes 'cron report/c00001'", exitOK, "stopping it deletes it")
