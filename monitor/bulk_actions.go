@@ -153,7 +153,7 @@ func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, actio
 	if err != nil {
 		return err
 	}
-	f, _, err := m.interpretExecutionFilter(r)
+	f, err := m.parseExecutionFilter(r.query)
 	if err != nil {
 		return err
 	}

@@ -104,7 +104,7 @@ func TestBulkCancelOfChildrenAndSchedules(t *testing.T) {
 	address := addressOfLink(t, monitortest.Get(t, pages, cancelPreviewURL).Body, "Include children")
 	require.Contains(t, visibleText(t, pages, address), "includes 2 matching children")
 	form := previewForm(t, pages, address, "Cancel 3 runs")
-	for _, unfiltered := range []string{address, cancelPreviewURL, cancelPreviewURL + "&prefix=+&label=%3Dx"} {
+	for _, unfiltered := range []string{address, cancelPreviewURL, cancelPreviewURL + "&prefix=&label="} {
 		requireErrorPage(t, post(t, pages, unfiltered, form), http.StatusBadRequest, "type “cancel all”")
 	}
 	form.Set("phrase", "Cancel all ")

@@ -23,7 +23,6 @@ type bulkPreviewPage struct {
 	Action                *bulkAction
 	Question, Button      string
 	Conditions            []string
-	Hints                 []filterHint
 	Targets               []string // encoded bulkTargets
 	Workflows             []admin.NameCount
 	OtherWorkflows        int // the number of targets whose workflows are not in Workflows
@@ -56,12 +55,12 @@ func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
 	if action == nil {
 		return loadedPage{}, invalidRequestError(`The parameter "preview" must be "cancel" or "resume".`)
 	}
-	f, hints, err := m.interpretExecutionFilter(r)
+	f, err := m.parseExecutionFilter(r.query)
 	if err != nil {
 		return loadedPage{}, err
 	}
 	p := &bulkPreviewPage{
-		Action: action, Conditions: f.describe(), Hints: hints, Phrase: action.phraseFor(f),
+		Action: action, Conditions: f.describe(), Phrase: action.phraseFor(f),
 		BackURL: f.listingURL(), Next: r.query.Get("after"), IsLaterRound: r.query.Get("after") != "",
 	}
 	filter := f.runFilter(r.now)

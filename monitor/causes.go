@@ -2,10 +2,10 @@ package monitor
 
 import (
 	"cmp"
+	"net/url"
 	"slices"
 	"strings"
 
-	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/causes"
 )
 
@@ -60,7 +60,7 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 		return nil, nil, pager, err
 	}
 	l.groups = map[string]string{}
-	filter := l.interpretFilter(r, window)
+	filter := parseCauseFilter(r.query)
 	rows, positions := l.filter(window, filter)
 	summary = l.summarize(window, filter, after, next)
 	summary.Matching = len(rows)
@@ -80,17 +80,11 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 	return rows, summary, newPaginationLinks(r, next, func(after string) string { return l.url(filter, after) }), nil
 }
 
-func (l causeListing[T]) interpretFilter(r *pageRequest, window []T) causeFilter {
-	if group := r.query.Get("group"); group != "" {
+func parseCauseFilter(query url.Values) causeFilter {
+	if group := query.Get("group"); group != "" {
 		return causeFilter{unescapeFilterValue(group), true}
 	}
-	text, _, _ := firstMatching(readingsOf(r.query.Get("cause")), func(text string) (bool, error) {
-		return slices.ContainsFunc(window, func(item T) bool { return l.matches(item, text) }), nil
-	})
-	if admin.TrimInvisible(text) == "" {
-		return causeFilter{}
-	}
-	return causeFilter{text: text}
+	return causeFilter{text: unescapeFilterValue(query.Get("cause"))}
 }
 
 func (l causeListing[T]) filter(items []T, f causeFilter) (matching []T, positions []int) {

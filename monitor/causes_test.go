@@ -38,7 +38,8 @@ func TestCausesAreGroupedAndFiltered(t *testing.T) {
 	body := monitortest.Get(t, pages, "/?page=stuck").Body
 	for address, rows := range map[string]int{
 		linkURL(body, resetGroup): 20, linkURL(body, `100%25 full of "disk"`): 1, "/?page=stuck&cause=nothing": 0, "/?page=stuck&cause=+": 21,
-		"/?page=stuck&cause=" + url.QueryEscape(" 'connection reset' "): 20, "/?page=stuck&cause=" + url.QueryEscape("100%25"): 1,
+		"/?page=stuck&cause=" + url.QueryEscape("connection reset"): 20, "/?page=stuck&cause=''": 0,
+		"/?page=stuck&cause=" + url.QueryEscape("100%25"):      1,
 		"/?page=stuck&cause=" + url.QueryEscape("100%25 full"): 1,
 	} {
 		require.Len(t, formValues(monitortest.Get(t, pages, address).Body, "shown"), rows, address)

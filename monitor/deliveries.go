@@ -3,13 +3,10 @@ package monitor
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net/http"
-	"slices"
+	"net/url"
 	"strings"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
@@ -18,7 +15,6 @@ import (
 type deliveriesPage struct {
 	Filter   outbox.ListOptions
 	Statuses []string
-	Hints    []filterHint
 	Causes   *causeSummary // nil unless the page lists only failures
 	Table    deliveryTable
 	Pager    paginationLinks
@@ -55,11 +51,11 @@ func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryR
 }
 
 func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
-	data := &deliveriesPage{Statuses: admin.DeliveryStatuses}
-	err := m.interpretDeliveryFilter(r, data)
+	filter, err := parseDeliveryFilter(r.query)
 	if err != nil {
 		return loadedPage{}, err
 	}
+	data := &deliveriesPage{Filter: filter, Statuses: admin.DeliveryStatuses}
 	read := func(cursor string, limit int) ([]outbox.Delivery, string, error) {
 		opts := data.Filter
 		opts.Cursor = cursor
@@ -76,9 +72,6 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 		items, next, err = read(r.query.Get("after"), rowsPerPage)
 		data.Pager = newPaginationLinks(r, next, func(after string) string { return data.listingURL(data.Filter.Status, after) })
 	}
-	if err == nil && len(items) == 0 && data.Filter.Handler != "" {
-		err = m.hintAtHandler(r, data)
-	}
 	data.Table.Rows = r.newDeliveryRows(items)
 	return loadedPage{title: "Deliveries", templateData: data}, err
 }
@@ -93,52 +86,16 @@ func causeOfDelivery(d outbox.Delivery) string {
 	return causeCrashed
 }
 
-// interpretDeliveryFilter sets data.Filter from the query parameters. A typed handler, key or type may have stray spaces or quotes, so it
-// uses the first variant from readingsOf that matches a delivery.
-func (m *monitor) interpretDeliveryFilter(r *pageRequest, data *deliveriesPage) (err error) {
-	if len(sortedSet(splitList(strings.Join(r.query["status"], ",")))) > 1 {
-		return invalidRequestError("The list of deliveries takes one status.")
+func parseDeliveryFilter(query url.Values) (f outbox.ListOptions, _ error) {
+	statuses, err := parseStatuses(query)
+	if len(statuses) > 1 {
+		return f, invalidRequestError("The list of deliveries takes one status.")
 	}
-	f := &data.Filter
-	f.Status = cmp.Or(findIgnoringCase(admin.DeliveryStatuses, r.query.Get("status")), admin.TrimInvisible(r.query.Get("status")))
-	for _, field := range []struct {
-		param string
-		value *string
-	}{{"handler", &f.Handler}, {"key", &f.Key}, {"type", &f.Type}} {
-		readings := readingsOf(r.query.Get(field.param))
-		*field.value, _, err = firstMatching(readings, func(reading string) (bool, error) {
-			*field.value = reading
-			if reading == "" || len(readings) == 1 {
-				return true, nil
-			}
-			found, err := m.outboxStore.HasMatch(r.ctx, outbox.ListOptions{Handler: f.Handler, Key: f.Key, Type: f.Type})
-			if errors.Is(err, mongostore.ErrInvalid) {
-				// The store rejects this variant of the typed text, but may accept another, so count it as no match. If no variant matches,
-				// the listing uses the first, and reports it if it is invalid.
-				return false, nil
-			}
-			return found, err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// hintAtHandler suggests the right spelling if the filter's handler differs from a stored handler only in upper or lower case.
-func (m *monitor) hintAtHandler(r *pageRequest, data *deliveriesPage) error {
-	known, err := m.outboxStore.Handlers(r.ctx, "", admin.MaxHintNames)
-	if err != nil || slices.Contains(known, data.Filter.Handler) {
-		return err
-	}
-	corrected := *data
-	corrected.Filter.Handler = findIgnoringCase(known, r.query.Get("handler"))
-	if corrected.Filter.Handler != "" {
-		text := fmt.Sprintf("No delivery has the handler “%s”.", escapeAndTruncateLine(data.Filter.Handler))
-		data.Hints = []filterHint{{text, corrected.Filter.Handler, corrected.WithStatus(data.Filter.Status)}}
-	}
-	return nil
+	f.Status = cmp.Or(statuses...)
+	f.Handler = unescapeFilterValue(query.Get("handler"))
+	f.Key = unescapeFilterValue(query.Get("key"))
+	f.Type = unescapeFilterValue(query.Get("type"))
+	return f, err
 }
 
 func (p *deliveriesPage) params(status string) []string {

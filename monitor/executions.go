@@ -3,7 +3,6 @@ package monitor
 import (
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
@@ -13,7 +12,6 @@ type executionsPage struct {
 	Filter      executionFilter
 	Statuses    []admin.NameCount // choices for the status filter
 	Definitions []admin.NameCount // suggestions for the definition filter
-	Hints       []filterHint
 	Rows        []executionRow
 	Pager       paginationLinks
 }
@@ -60,23 +58,24 @@ func (f executionFilter) listOptions(limit int, cursor string) mongostore.ListOp
 }
 
 func (m *monitor) loadExecutions(r *pageRequest) (loadedPage, error) {
-	if m.runs != nil {
-		return m.loadRunList(r)
+	if m.runs != nil && r.query.Has("preview") {
+		return m.loadBulkPreview(r)
 	}
-	f, hints, err := m.interpretExecutionFilter(r)
+	f, err := m.parseExecutionFilter(r.query)
 	if err != nil {
 		return loadedPage{}, err
+	}
+	if target, err := m.resolveSearchedPrefix(r, &f); target != "" || err != nil {
+		return loadedPage{redirectURL: target}, err
+	}
+	if m.runs != nil {
+		return m.loadRunList(r, f)
 	}
 	page, err := m.executionStore.List(r.ctx, f.listOptions(rowsPerPage, r.query.Get("after")))
 	if err != nil {
 		return loadedPage{}, err
 	}
-	if len(page.Items) == 0 && len(hints) > 0 {
-		if target, err := m.findPageOfPastedID(r, r.query.Get("prefix")); target != "" || err != nil {
-			return loadedPage{redirectURL: target}, err
-		}
-	}
-	data := &executionsPage{Filter: f, Hints: hints, Rows: r.newExecutionRows(page.Items, f)}
+	data := &executionsPage{Filter: f, Rows: r.newExecutionRows(page.Items, f)}
 	data.Pager = newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) })
 	if data.Statuses, err = m.executionStore.Statuses(r.ctx, 2*rowsPerPreviewTable, 0); err != nil {
 		return loadedPage{}, err
@@ -97,10 +96,10 @@ func (f executionFilter) listingURL(extra ...string) string {
 	query := []string{"definition", escapeFilterValue(f.Definition), "parent", escapeFilterValue(f.Parent), "prefix", escapeFilterValue(f.Prefix)}
 	query = append(query, "period", f.Period.Preset, "from", f.Period.FromField(), "until", f.Period.UntilField())
 	for _, status := range f.Statuses {
-		query = append(query, "status", escapeFilterValue(status))
+		query = append(query, "status", escapeListItem(status))
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.Labels)) {
-		query = append(query, "label", escapeFilterValue(name)+"="+escapeFilterValue(f.Labels[name]))
+		query = append(query, "label", escapeListItem(name)+"="+escapeListItem(f.Labels[name]))
 	}
 	return pageURL("executions", append(query, extra...)...)
 }
@@ -143,13 +142,3 @@ func (f executionFilter) ActiveLabels() []labelLink {
 		return without.listingURL()
 	})
 }
-
-// filterValueEscaper percent-encodes a filter value so that it survives an HTML form. It encodes line breaks
-// (browsers alter them), "=" (label filters have the form name=value) and "%" itself.
-var filterValueEscaper = strings.NewReplacer("%", "%25", "=", "%3D", "\r", "%0D", "\n", "%0A")
-
-func escapeFilterValue(s string) string { return filterValueEscaper.Replace(s) }
-
-var filterValueUnescaper = strings.NewReplacer("%25", "%", "%3D", "=", "%0D", "\r", "%0A", "\n")
-
-func unescapeFilterValue(s string) string { return filterValueUnescaper.Replace(s) }

@@ -47,6 +47,5 @@ func FuzzFilterEscapingRoundTrips(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		require.Equal(t, text, unescapeFilterValue(escapeFilterValue(text)))
 		require.NotContains(t, escapeFilterValue(text), "\n")
-		require.NotContains(t, escapeFilterValue(text), "=")
 	})
 }

@@ -3,7 +3,6 @@ package monitor
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -56,7 +55,7 @@ type limitPage struct {
 	MoreHolding   int
 	TotalForm     quotaForm
 	KeyForm       *quotaForm // overrides the quota of the key in the query parameter "key"; nil if there is none
-	Hints         []filterHint
+	IsKeyUnused   bool       // the key of KeyForm is not in the report
 }
 
 // loadLimits lists the limits, or shows the one in the query parameter "name".
@@ -77,7 +76,8 @@ func (m *monitor) loadLimits(r *pageRequest) (loadedPage, error) {
 }
 
 func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
-	report, err := m.readLimit(r.ctx, name, readingsOf(r.query.Get("key"))...)
+	key := unescapeFilterValue(r.query.Get("key"))
+	report, err := m.readLimit(r.ctx, name, key)
 	if err != nil {
 		return loadedPage{}, err
 	}
@@ -88,7 +88,7 @@ func (m *monitor) loadLimit(r *pageRequest, name string) (loadedPage, error) {
 	if report.Declared != nil {
 		data.DeclaredTotal = formatQuota(report.Declared.Total)
 		data.TotalForm = newQuotaForm(report, "")
-		if err := data.setKeyForm(r.query.Get("key")); err != nil {
+		if err := data.setKeyForm(key); err != nil {
 			return loadedPage{}, err
 		}
 	}
@@ -191,33 +191,17 @@ func (p *limitPage) setKeyRows(r *pageRequest) error {
 	return nil
 }
 
-// setKeyForm adds the form that overrides the quota of the typed key. It prefers a known key that matches the text without stray spaces or
-// quotes. An unknown key gets a form too, with a hint, so that an operator can set a quota before the key's first run.
-func (p *limitPage) setKeyForm(typed string) error {
-	var known []string
-	for _, k := range p.Report.Keys {
-		known = append(known, k.Key)
-	}
-	key, isKnown, _ := firstMatching(readingsOf(typed), func(key string) (bool, error) { return slices.Contains(known, key), nil })
-	if !isKnown {
-		key = unescapeFilterValue(tidy(typed))
-	}
+// setKeyForm adds the form that overrides the quota of a key. An unknown key gets a form too, with a note, so that an operator can set a
+// quota before the key's first run.
+func (p *limitPage) setKeyForm(key string) error {
 	if key == "" {
 		return nil
 	}
 	if reason := limits.NameProblem(key); reason != "" {
 		return invalidRequestError("The key " + reason + ".")
 	}
-	if !isKnown {
-		hint := filterHint{Text: fmt.Sprintf("No use of the key “%s” was found. Keys are case-sensitive.", escapeAndTruncateLine(key))}
-		if similar := findIgnoringCase(known, typed); similar != "" {
-			hint.Suggestion = similar
-			hint.URL = limitURL(p.Name, "key", escapeFilterValue(similar))
-		}
-		p.Hints = []filterHint{hint}
-	}
-	form := newQuotaForm(p.Report, key)
-	p.KeyForm = &form
+	p.IsKeyUnused = !slices.ContainsFunc(p.Report.Keys, func(k limits.KeyUse) bool { return k.Key == key })
+	p.KeyForm = new(newQuotaForm(p.Report, key))
 	return nil
 }
 

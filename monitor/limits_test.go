@@ -71,8 +71,9 @@ func TestLimitsPages(t *testing.T) {
 		"no key | 2 at once | 0 | – | 1 | 5 min")
 	require.NotContains(t, text, "Counting stopped")
 	require.Equal(t, "/?id=acme-1&page=execution", linkTo(t, pages, importsURL, "acme-1"))
-	requireText(t, pages, importsURL+"&key=+'acme'", "Override the quota of the key acme Concurrency")
-	requireText(t, pages, importsURL+"&key=ACME", "No use of the key “ACME” was found. Keys are case-sensitive. Did you mean acme?")
+	requireText(t, pages, importsURL+"&key=acme", "Override the quota of the key acme Concurrency")
+	requireText(t, pages, importsURL+"&key=ACME", "No use of the key “ACME” was found.")
+	requireText(t, pages, importsURL+"&key='acme'", "No use of the key “'acme'” was found.")
 	for address, page := range monitortest.Crawl(t, pages, "http://shop.example"+limitsURL) {
 		require.Equal(t, http.StatusOK, page.Code, address)
 	}

@@ -202,12 +202,14 @@ func TestSignalNamesAsTyped(t *testing.T) {
 		return form
 	}
 	requireErrorPage(t, post(t, pages, runURL("r"), named("Go")), http.StatusBadRequest, "the run waits for “go”")
-	for _, name := range []string{"100%25", " later ", " 'go'\u200b"} {
+	for _, name := range []string{" later ", "'go'", "go\u200b"} {
+		requireErrorPage(t, post(t, pages, runURL("r"), named(name)), http.StatusBadRequest, "around the name of the signal")
+	}
+	for _, name := range []string{"100%25", "later", "go"} {
 		submit(t, pages, runURL("r"), named(name))
 	}
 	text := strings.ReplaceAll(visibleText(t, pages, runURL("r")), "payload 1", "")
 	require.Contains(t, text, "Unread signals: 3 100%25 later go ")
-	require.NotContains(t, monitortest.Get(t, pages, runURL("r")).Body, " later <")
 }
 
 func TestRetryingAllRowsLeavesInterruptedWorkWaiting(t *testing.T) {

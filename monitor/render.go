@@ -20,7 +20,7 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"isQueue": func() bool { return false }, "command": func(string, ...string) string { return "" }, "joinNames": joinNames,
 	"errorText": escapeErrorText, "text": escapeAndTruncateLine, "formatCount": formatCount, "escapeFilter": escapeFilterValue,
 	"formatBytes": formatBytes, "statusClass": statusCSSClass, "assetURL": assetURL,
-	"signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
+	"escapeItem": escapeListItem, "signalField": signalFieldValue, "firstLine": firstLine, "collapseSpaces": collapseSpaces,
 	"groupDigits": groupDigits, "formatPeriod": formatPeriod, "describeDamage": describeDamage, "contains": slices.Contains[[]string],
 }).ParseFS(embeddedFiles, "pages/*.html"))
 

@@ -41,20 +41,24 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 	})
 }
 
-// resolveSignalName returns the name of the signal to send. If typed matches an awaited signal apart from stray spaces and quotes, the
-// result is that signal. If it differs from one only in case, the result is an error, because the signal would stay unread. Any other name
-// is accepted, because the run may wait for that signal later.
+// resolveSignalName returns the name of the signal to send. It accepts a name that the run is not waiting for, because the run may wait for
+// it later. It rejects such a name if it looks like a mistake, because the signal would stay unread.
 func resolveSignalName(typed string, awaited []string) (string, error) {
-	readings := append([]string{typed}, readingsOf(typed)...)
-	for _, name := range readings {
-		if slices.Contains(awaited, name) {
+	if slices.Contains(awaited, typed) {
+		return typed, nil
+	}
+	for _, name := range awaited {
+		if signalFieldValue(name) == typed {
 			return name, nil
 		}
 	}
-	if name := findIgnoringCase(awaited, typed); name != "" {
-		return "", invalidFormError(fmt.Sprintf("Signal names are case-sensitive, and the run waits for “%s”.", escapeAndTruncateLine(name)))
+	if i := slices.IndexFunc(awaited, func(name string) bool { return strings.EqualFold(name, typed) }); i >= 0 {
+		return "", invalidFormError(fmt.Sprintf("Signal names are case-sensitive, and the run waits for “%s”.", escapeAndTruncateLine(awaited[i])))
 	}
-	return tidy(typed), nil
+	if tidy(typed) != typed {
+		return "", invalidFormError("Remove the spaces, quotes or invisible characters around the name of the signal.")
+	}
+	return typed, nil
 }
 
 // signalFieldValue returns a signal's name as the value of a form field. It escapes a name with line breaks, which a text field would drop.

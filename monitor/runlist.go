@@ -19,7 +19,6 @@ const (
 type runListPage struct {
 	Filter                         executionFilter
 	Statuses, Presets, Workflows   []string // the choices of the filter
-	Hints                          []filterHint
 	Rows                           []runListRow
 	Pager                          paginationLinks
 	IsCutShort, IsByID, LacksIndex bool
@@ -50,25 +49,13 @@ type foldedChildren struct {
 	Failed, Retrying int // counts only the children in Rows
 }
 
-func (m *monitor) loadRunList(r *pageRequest) (loadedPage, error) {
-	if r.query.Has("preview") {
-		return m.loadBulkPreview(r)
-	}
-	f, hints, err := m.interpretExecutionFilter(r)
-	if err != nil {
-		return loadedPage{}, err
-	}
+func (m *monitor) loadRunList(r *pageRequest, f executionFilter) (loadedPage, error) {
 	page, err := m.runs.queries.List(r.ctx, f.runFilter(r.now), r.query.Get("after"), rowsPerPage, maxExaminedRuns)
 	if err != nil {
 		return loadedPage{}, err
 	}
-	if len(page.Rows) == 0 && len(hints) > 0 {
-		if target, err := m.findPageOfPastedID(r, r.query.Get("prefix")); target != "" || err != nil {
-			return loadedPage{redirectURL: target}, err
-		}
-	}
 	data := &runListPage{
-		Filter: f, Hints: hints, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
+		Filter: f, Statuses: runquery.Statuses, Presets: []string{"hour", "day", "week"},
 		IsCutShort: page.IsCutShort, IsByID: page.IsByID, LacksIndex: page.LacksIndex,
 		Pager: newPaginationLinks(r, page.Next, func(after string) string { return f.listingURL("after", after) }),
 	}

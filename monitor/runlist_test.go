@@ -62,10 +62,10 @@ func TestRunList(t *testing.T) {
 	for query, want := range map[string]string{
 		"&status=FAILED":                    "chat-failed.*batch-7/page-03 child of batch-7",
 		"&workflow=embed+page":              "batch-1/page-01 child of batch-1",
-		"&definition=+'index'":              "batch-1.*batch-7",
+		"&definition=index":                 "batch-1.*batch-7",
 		"&parent=batch-7":                   "order of their IDs.*page-00.*page-13",
-		"&workflow=Chat":                    "No run has the workflow “Chat”. Did you mean chat",
-		"&prefix=nobody":                    "No run's ID starts with",
+		"&workflow=Chat":                    "No run matches",
+		"&prefix=nobody":                    "No run matches",
 		"&from=2026-03-12T09:35":            "error chat-blocked.* for 1 min A time filter",
 		"&until=2026-03-12+09:31:00.000UTC": "error batch-7",
 		"&until=2026-03-12T10:31%2B01:00":   "error batch-7",
@@ -130,7 +130,8 @@ func TestOddNamesInTheRunListStayText(t *testing.T) {
 	ids := runs.FillOddNames(t)
 	pages := monitor.New(runs.Engine.Store(), bulkOptions)
 	for _, id := range ids {
-		list := monitortest.Get(t, pages, runListURL+"&workflow="+url.QueryEscape(id)).Body
+		typed := strings.NewReplacer("%0A", "%250A", "%0D", "%250D").Replace(id)
+		list := monitortest.Get(t, pages, runListURL+"&workflow="+url.QueryEscape(typed)).Body
 		address := addressOfLink(t, list, "Cancel matching runs…")
 		both := list + monitortest.Get(t, pages, address).Body
 		require.NotRegexp(t, "<script|<img", both)

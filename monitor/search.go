@@ -2,9 +2,11 @@ package monitor
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"strings"
 
+	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 )
 
@@ -71,4 +73,46 @@ func (m *monitor) findPageOfID(r *pageRequest, typed string) (_ string, firstErr
 		}
 	}
 	return "", firstErr
+}
+
+// resolveSearchedPrefix handles the search box of a store or a queue, which submits a prefix and no other filter. It sets f.Prefix to the
+// first reading of the typed text with which an ID starts. If there is none, it returns the URL of the entry or delivery with that ID, if
+// any. A bulk action must not call it, because a shorter prefix selects more runs.
+func (m *monitor) resolveSearchedPrefix(r *pageRequest, f *executionFilter) (redirectURL string, _ error) {
+	if f.Prefix == "" || f.Definition != "" || f.Parent != "" || len(f.Statuses)+len(f.Labels) > 0 || f.Period.IsSet() {
+		return "", nil
+	}
+	typed := r.query.Get("prefix")
+	for _, prefix := range readingsOf(typed) {
+		found, err := m.executionStore.HasMatch(r.ctx, mongostore.ListOptions{IDPrefix: prefix})
+		if found {
+			f.Prefix = prefix
+			return "", nil
+		}
+		if err != nil && !errors.Is(err, mongostore.ErrInvalid) { // the store may accept another reading
+			return "", err
+		}
+	}
+	return m.findPageOfPastedID(r, typed)
+}
+
+// findPageOfPastedID handles an entry ID or a delivery ID that was typed into the search box for execution IDs. It returns the URL of the
+// entry's execution or of the delivery, or "" if there is none.
+func (m *monitor) findPageOfPastedID(r *pageRequest, typed string) (string, error) {
+	hasOutbox := m.requireOutboxStoreReady(r.ctx) == nil
+	for _, text := range readingsOf(typed) {
+		if hasOutbox && strings.Contains(text, ":") { // try the outbox first, because a delivery ID can look like an entry ID
+			// Ignore an error of the outbox, so that it cannot break a search for executions.
+			if d, _ := m.outboxStore.Delivery(r.ctx, text); d != nil {
+				return pageURL("delivery", "id", text), nil
+			}
+		}
+		if id := admin.ExecutionIDOfEntryID(text); id != "" {
+			summary, err := m.executionStore.FindSummary(r.ctx, id)
+			if summary != nil || err != nil {
+				return pageURL("execution", "id", id), err
+			}
+		}
+	}
+	return "", nil
 }

@@ -1,6 +1,7 @@
 package monitor_test
 
 import (
+	"fmt"
 	"html"
 	"net/http"
 	"net/url"
@@ -46,39 +47,72 @@ func filterURL(page, param, typed string) string {
 	return "/?page=" + page + "&" + param + "=" + url.QueryEscape(typed)
 }
 
-func TestFiltersUnderstandTypedInput(t *testing.T) {
+func TestSearchBoxToleratesPastedText(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	_, pages := fillTypedNames(t)
+	for typed, want := range map[string]string{
+		"  order-1\r\n": "order-1", "\ufefford\u200ber-1\u00a0": "order-1", "'order-1'": "order-1", ` "order-1"`: "order-1",
+		"“order-1”": "order-1", "ord\n er-1": "order-1", `'it'\''s'`: "it's", " padded ": " padded ", "padded  ": "padded",
+		`" padded "`: " padded ", "50%25": "50%25", "''": "", "\t": "",
+	} {
+		require.Equal(t, want, listedIDs(t, pages, filterURL("executions", "prefix", typed)), "%q", typed)
+	}
+}
+
+func TestFiltersMatchTheTextAsTyped(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	_, pages := fillTypedNames(t)
 	for _, c := range [][3]string{
-		{"prefix", "  order-1\r\n", "order-1"}, {"prefix", "\ufefford\u200ber-1\u00a0", "order-1"}, {"prefix", "'order-1'", "order-1"},
-		{"prefix", ` "order-1"`, "order-1"}, {"prefix", "“order-1”", "order-1"}, {"prefix", "ord\n er-1", "order-1"}, {"prefix", `'it'\''s'`, "it's"},
-		{"prefix", " padded ", " padded "}, {"prefix", "padded  ", "padded"}, {"prefix", `" padded "`, " padded "}, {"prefix", "50%25", "50%25"},
-		{"status", "WAITING, FAILED", "order-1|order-2"}, {"status", " WAITING FAILED ", "order-1|order-2"}, {"status", "on hold", " padded "},
-		{"status", "on hold, FAILED,", " padded |order-2"}, {"status=WAITING&status", "FAILED", "order-1|order-2"},
-		{"definition", " Def-FAILED ", "order-2"}, {"label", "customer = order-1", "order-1"}, {"label", "owner=bob, customer='order-2'", "order-2"},
-		{"label", "customer= padded ", " padded "}, {"label", "customer=50%25", "50%25"}, {"label", "'customer=order-1'", "order-1"},
+		{"status", "WAITING, FAILED", "order-1|order-2"}, {"status=WAITING&status", "FAILED", "order-1|order-2"},
+		{"status", "on hold", " padded "}, {"status", "WAITING FAILED", ""}, {"status", "waiting", ""}, {"status", " ", ""},
+		{"definition", "Def-FAILED", "order-2"}, {"definition", " Def-FAILED ", ""}, {"definition", "''", ""}, {"parent", " ", ""},
+		{"label", "owner=bob, customer=order-2", "order-2"}, {"label", "customer= padded ", " padded "},
+		{"label", "customer=50%25", "50%25"}, {"label", "customer = order-1", ""},
+		{"status=WAITING&prefix", "order-1 ", ""},
 	} {
 		require.Equal(t, c[2], listedIDs(t, pages, filterURL("executions", c[0], c[1])), "%q", c)
 	}
-	for param, typed := range map[string]string{"handler": " Mailer ", "key": "'k 1'\n", "type": "paid\u200b", "status": " Pending"} {
-		require.Equal(t, "e", listedIDs(t, pages, filterURL("deliveries", param, typed)), param)
-	}
-	for _, c := range [][4]string{
-		{filterURL("executions", "status", "waiting"), "No execution has the status “waiting”. Did you mean WAITING?", "WAITING", "order-1"},
-		{filterURL("executions", "status", "FAILED, waiting"), "Did you mean WAITING?", "WAITING", "order-1|order-2"},
-		{filterURL("executions", "definition", "def-failed "), "Did you mean Def-FAILED?", "Def-FAILED", "order-2"},
-		{filterURL("deliveries", "handler", "mailer"), "Did you mean Mailer?", "Mailer", "e"},
-		{filterURL("executions", "label", "bob"), "A label has the form name=value"},
-		{filterURL("executions", "label", "=bob"), "A label has the form name=value"},
-		{filterURL("executions", "label", "owner=Bob"), "Labels are case-sensitive"},
-		{filterURL("executions", "definition", "Def-NEW, Def-FAILED"), "takes one definition"},
-		{filterURL("executions", "prefix", "outbox:nobody:1"), "ID starts with “outbox:nobody:1”"},
-	} {
-		require.Contains(t, visibleText(t, pages, c[0]), c[1])
-		if _, hint, _ := strings.Cut(monitortest.Get(t, pages, c[0]).Body, "Did you mean"); c[2] != "" {
-			require.Equal(t, c[3], listedIDs(t, pages, linkURL(hint, c[2])))
+	for param, stored := range map[string]string{"handler": "Mailer", "key": "k 1", "type": "paid"} {
+		require.Equal(t, "e", listedIDs(t, pages, filterURL("deliveries", param, stored)), param)
+		for _, typed := range []string{stored + " ", " ", "''"} {
+			require.Contains(t, visibleText(t, pages, filterURL("deliveries", param, typed)), "No delivery matches.", param)
 		}
+	}
+}
+
+func TestLinksKeepACommaWithinAStatusOrALabel(t *testing.T) {
+	t.Parallel()
+	s := monitortest.NewShop(t)
+	for id, text := range map[string]string{"both": "paid, late", "one": "paid"} {
+		s.Commit(t, &monitortest.Order{Header: mongostore.Header{ID: id, Status: text}, Owner: "bob", Customer: text}, mongostore.Changes{})
+	}
+	pages := monitor.New(s.Store, monitor.Options{})
+	all := monitortest.Get(t, pages, "/?page=executions").Body
+	for param, value := range map[string]string{"status": "paid%2C late", "label": "customer=paid%2C late"} {
+		require.Contains(t, html.UnescapeString(all), param+"="+url.QueryEscape(value))
+		address := filterURL("executions", param, value)
+		require.Equal(t, "both", listedIDs(t, pages, address))
+		require.Contains(t, monitortest.Get(t, pages, address).Body, `name="`+param+`" value="`+value+`"`)
+	}
+}
+
+func TestBulkPreviewSelectsNoMoreThanWasTyped(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, waitForGo)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, BulkActions: true})
+	const preview, target = "/?page=executions&preview=cancel&", `name="entry"`
+	require.Contains(t, monitortest.Get(t, pages, preview+"prefix=r").Body, target)
+	for _, query := range []string{
+		"prefix=r+", "prefix=+", "prefix=''", "parent=+", "definition=+", "workflow=''", "status=+", "status=,", "status=waiting",
+		"label=+", "label=,", "label=%3D", "label=%3Dbob", "label=bob",
+	} {
+		page := monitortest.Get(t, pages, preview+query)
+		require.Contains(t, []int{http.StatusOK, http.StatusBadRequest}, page.Code, query)
+		require.NotContains(t, page.Body, target, query)
 	}
 }
 
@@ -101,20 +135,28 @@ func TestSearchFindsEntryAndDeliveryIDs(t *testing.T) {
 func TestFiltersDropNoValueSilently(t *testing.T) {
 	t.Parallel()
 	_, pages := fillTypedNames(t)
-	twice := filterURL("executions", "label", "customer=order-1, customer=order-2")
-	require.Empty(t, listedIDs(t, pages, twice))
-	require.Contains(t, visibleText(t, pages, twice), "The filter takes one value for each label.")
+	for _, c := range [][3]string{
+		{"label", "customer=order-1, customer=order-2", "The filter takes one value for each label."},
+		{"label", "bob", "A label has the form name=value"}, {"label", " ", "is not a label"}, {"label", "=bob", "is not a label"},
+		{"label", "owner=Doe, Jo", "%2C"},
+		{"status", ",", "empty item"}, {"status", "FAILED,", "empty item"},
+	} {
+		requireErrorPage(t, monitortest.Get(t, pages, filterURL("executions", c[0], c[1])), http.StatusBadRequest, c[2])
+	}
 	require.Equal(t, "order-2", listedIDs(t, pages, "/?page=executions&label=customer%3Dorder-1&label=customer%3Dorder-2"), "the form replaces a label")
 	for _, query := range []string{"status=dead&status=pending", "status=dead,+pending"} {
 		requireErrorPage(t, monitortest.Get(t, pages, "/?page=deliveries&"+query), http.StatusBadRequest, "one status")
 	}
 }
 
-// Each value costs several queries.
 func TestTheNumberOfFilterValuesIsLimited(t *testing.T) {
 	t.Parallel()
 	_, pages := fillTypedNames(t)
-	for _, query := range []string{strings.Repeat("&status=NEW", 101), strings.Repeat("&label=a%3Db", 101), strings.Repeat("&status=a,b,c,d,e,f,g,h,i,j", 11)} {
-		requireErrorPage(t, monitortest.Get(t, pages, "/?page=executions"+query), http.StatusBadRequest, "at most 100")
+	for _, format := range []string{"&status=s%d", "&label=a%d%%3Db", "&status=NEW,s%d"} {
+		var query strings.Builder
+		for i := range 101 {
+			fmt.Fprintf(&query, format, i)
+		}
+		requireErrorPage(t, monitortest.Get(t, pages, "/?page=executions"+query.String()), http.StatusBadRequest, "at most 100")
 	}
 }

@@ -15,18 +15,6 @@ import (
 // DeliveryStatuses are the statuses of an outbox delivery. Do not modify the slice.
 var DeliveryStatuses = []string{"pending", "processing", "waiting", "dead", "completed"}
 
-// MaxHintNames is how many statuses, definitions or handlers are read to suggest a name when an operator's filter matches nothing. Each
-// name costs a query.
-const MaxHintNames = 100
-
-// NamesOf returns the names in the result of a query such as Statuses, and passes on the query's error.
-func NamesOf(counts []NameCount, err error) (names []string, _ error) {
-	for _, c := range counts {
-		names = append(names, c.Name)
-	}
-	return names, err
-}
-
 // UnpackPage returns the items of a page of deliveries and the cursor of the next page.
 func UnpackPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error) {
 	if err != nil {
@@ -39,13 +27,6 @@ func UnpackPage(page *outbox.Page, err error) ([]outbox.Delivery, string, error)
 func (e *Executions) HasMatch(ctx context.Context, opts mongostore.ListOptions) (bool, error) {
 	opts.Limit = 1
 	page, err := e.List(ctx, opts)
-	return err == nil && len(page.Items) > 0, err
-}
-
-// HasMatch reports whether a delivery matches opts.
-func (d *Deliveries) HasMatch(ctx context.Context, opts outbox.ListOptions) (bool, error) {
-	opts.Limit = 1
-	page, err := d.Rows(ctx, opts)
 	return err == nil && len(page.Items) > 0, err
 }
 
