@@ -53,7 +53,7 @@ func resolveSignalName(typed string, awaited []string) (string, error) {
 		}
 	}
 	if i := slices.IndexFunc(awaited, func(name string) bool { return strings.EqualFold(name, typed) }); i >= 0 {
-		return "", invalidFormError(fmt.Sprintf("Signal names are case-sensitive, and the run waits for “%s”.", escapeAndTruncateLine(awaited[i])))
+		return "", invalidFormError("Signal names are case-sensitive, and the run waits for “" + escapeAndTruncateLine(awaited[i]) + "”.")
 	}
 	if tidy(typed) != typed {
 		return "", invalidFormError("Remove the spaces, quotes or invisible characters around the name of the signal.")

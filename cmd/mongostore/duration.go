@@ -24,7 +24,7 @@ var (
 	errDurationCalendar = errors.New("cannot be in months or years, whose length varies; use days, such as 180d")
 	errDurationCapitalM = errors.New("has the unit M, which may mean minutes or months; use m for minutes, or days, such as 180d")
 	errDurationComma    = errors.New("must not have a comma in a number; write 1.5d or 1000d")
-	errDateSyntax       = errors.New("must be a valid date such as 2026-01-31, or a time with seconds and a zone, such as 2026-01-31T12:00:00Z")
+	errDateSyntax       = errors.New("must be a date such as 2026-01-31, or a time with seconds and a zone, such as 2026-01-31T12:00:00Z")
 	errDateInFuture     = errors.New("must not be in the future; a date is in UTC")
 )
 

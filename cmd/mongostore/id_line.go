@@ -14,7 +14,7 @@ import (
 var (
 	errLineQuoting = errors.New("starts with a double quote, but is not one ID as a JSON string; use -ids to list only IDs")
 	errLineSpace   = errors.New(`starts or ends with a space or an invisible character; remove it, or write the ID as a JSON string: "a "`)
-	errLineControl = errors.New(`has a control character, such as a tab; end each line with LF or CRLF, or write the ID as a JSON string: "a\tb"`)
+	errLineControl = errors.New(`has a control character, such as a tab; end lines with LF or CRLF, or write a JSON string: "a\tb"`)
 	errLineDamaged = errors.New("has U+0000 or U+FFFD, so the input is damaged, or is not UTF-8 or UTF-16 with a byte order mark")
 )
 
