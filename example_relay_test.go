@@ -31,7 +31,7 @@ func Example_relay() {
 		Spawn: func(ctx context.Context, e mongostore.SpawnEntry) error {
 			var child Parcel
 			if err := e.Decode(&child); err != nil {
-				return mongostore.Permanent(err)
+				return err
 			}
 			res, err := store.CreateChild(ctx, e, &child, mongostore.Changes{})
 			fmt.Println("created", e.ChildID, "- already existed:", res.Deduplicated)

@@ -30,8 +30,8 @@ type UpdateOptions struct {
 // processed opts.EventID, Update skips fn and sets Deduplicated in the result.
 //
 // fn may run more than once, so it must derive exe and ch from the loaded state and have no other side effects. It must
-// not use pointers into an earlier load. Whenever fn runs, exe holds only the stored state: a logger or client in an
-// unexported field is nil. Capture such dependencies in the closure.
+// not use pointers into an earlier load. Whenever fn runs, exe holds only the stored state: a logger or client in a
+// field tagged json:"-" is nil. Capture such dependencies in the closure.
 //
 // If ctx has an open transaction, Update tries once and returns any conflict.
 //

@@ -23,7 +23,7 @@ type Action[In, Out any] struct{ name string }
 // calling the workflow function.
 type registeredAction struct {
 	opts StepOptions
-	do   func(ctx context.Context, runID string, input payload) (payload, error)
+	do   func(ctx context.Context, input payload) (payload, error)
 	undo func(ctx context.Context, input, result payload) error
 	// checkValues returns a bugError unless the stored input (in record) and result decode. result is nil if the action has no outcome.
 	checkValues func(a *activation, record, result *checkpoint) error
@@ -52,7 +52,7 @@ func RegisterAction[In, Out any](
 		panic(fmt.Sprintf("flow: RegisterAction: %v", err))
 	}
 	def := &registeredAction{opts: o, checkValues: checkActionValues[In, Out]}
-	def.do = func(ctx context.Context, runID string, input payload) (payload, error) {
+	def.do = func(ctx context.Context, input payload) (payload, error) {
 		in, err := decodeAs[In](e, input)
 		if err != nil {
 			return payload{}, invalid("in", err.Error())
@@ -61,7 +61,7 @@ func RegisterAction[In, Out any](
 		if err != nil {
 			return payload{}, err
 		}
-		return encodeStepResult(e, runID, out)
+		return encodeStepResult(e, out)
 	}
 	def.undo = func(ctx context.Context, input, result payload) error {
 		in, inErr := decodeAs[In](e, input)
@@ -108,7 +108,7 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 	record := a.history.Get(runformat.ActionKind.Call(name))
 	s := a.newActionStep(name, act.name)
 	if record == nil {
-		s.encodeInput = func() (payload, error) { return encodeInput[In](a.Engine, c.RunID(), in) }
+		s.encodeInput = func() (payload, error) { return encodeInput[In](a.Engine, in) }
 	}
 	for _, kind := range []runformat.CallKind{runformat.ActionKind, runformat.KeepKind, runformat.UndoKind} {
 		c.markCallReached(kind.Call(name), a.history.Get(kind.Call(name)))
@@ -133,7 +133,7 @@ func (a *activation) newActionStep(name, action string) *step {
 	if def := a.actionsByName[action]; def != nil { // nil only if the action already has an outcome; see checkRegistrations
 		s.StepOptions = def.opts
 		s.fn = func(ctx context.Context) (payload, error) {
-			return def.do(ctx, a.initial.ID, a.history.Get(recordName).Data)
+			return def.do(ctx, a.history.Get(recordName).Data)
 		}
 	}
 	s.IgnoreCancel = record != nil

@@ -82,7 +82,7 @@ func startOrReplayChild[In, Out any](
 		}
 		started = c.storeCheckpoint(c.addOrigin(started))
 	default:
-		input, err := encodeInput[In](w.engine, id, in)
+		input, err := encodeInput[In](w.engine, in)
 		c.blockIfInvalid(caller, err)
 		r := a.newRun(w.name, id, input)
 		if o != nil {

@@ -132,7 +132,7 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 // "flow_<queue>_". New does no network I/O. Register the workflows and actions next, and then call Run. Closing the store also waits for
 // the engine's commands. Config.RelayKinds does not apply to an engine.
 //
-// Inputs, results, signals, states and replies are encoded by Config.Codec, as JSON by default. See docs/flow-reference.md#encoding.
+// Inputs, results, signals, states and replies are encoded by Config.Codec, as JSON by default. See docs/values.md.
 //
 // Returns ErrInvalid if store is nil or belongs to an Engine, or if a field of opts is invalid.
 func New(store *mongostore.Store, opts Options) (*Engine, error) {

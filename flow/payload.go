@@ -54,7 +54,7 @@ func (e *Engine) encode(field string, v any, readAs reflect.Type, maxBytes int) 
 }
 
 // encodeAs is like encode, but also rejects a value that cannot be decoded into a T again.
-func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payload, err error) {
+func encodeAs[T any](e *Engine, field string, v any, maxBytes int) (_ payload, err error) {
 	p, err := e.encode(field, v, reflect.TypeFor[T](), maxBytes)
 	if err != nil {
 		return payload{}, err
@@ -76,13 +76,13 @@ func encodeAs[T any](e *Engine, id, field string, v any, maxBytes int) (_ payloa
 	return p, nil
 }
 
-func encodeInput[In any](e *Engine, id string, in any) (payload, error) {
-	return encodeAs[In](e, id, "in", in, maxInputOrResultBytes)
+func encodeInput[In any](e *Engine, in any) (payload, error) {
+	return encodeAs[In](e, "in", in, maxInputOrResultBytes)
 }
 
 // encodeUntyped encodes a value, such as a signal, whose receiver chooses the type. To check a custom codec for rounded integers, it
 // decodes into v's own type, if that is possible.
-func (e *Engine) encodeUntyped(id, field string, v any, maxBytes int) (payload, error) {
+func (e *Engine) encodeUntyped(field string, v any, maxBytes int) (payload, error) {
 	p, err := e.encode(field, v, nil, maxBytes)
 	if err != nil || p.JSON != "" || v == nil || !codec.HoldsInterface(reflect.TypeOf(v)) {
 		return p, err

@@ -200,7 +200,7 @@ func TestValueThatEncodesToNoBytesIsStillValue(t *testing.T) {
 
 func TestJSONPayloadsKeepEveryDigitAndCharacter(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		raw := json.RawMessage(`{"$set":{"a.b":18446744073709551617},"text":"<\u0000\ud800é","n":1.10,"n":1e999}`)
+		raw := json.RawMessage(`{"$set":{"a.b":18446744073709551617},"text":"<\u0000\ud83d\ude00é","n":1.10,"n":1e999}`)
 		e := f.engine(flow.Options{})
 		run := start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (json.RawMessage, error) {
 			out, err := flow.Step(c, "step", func(context.Context) (json.RawMessage, error) { return in, nil })
@@ -247,6 +247,35 @@ func TestContinueAsNewWithWrongInputIsFixedByADeployWithAnyCodec(t *testing.T) {
 }
 
 // Go 1.26 stores the field as Price, and Go 1.27 as €.
+// displayedBill has a marshaler with a pointer receiver, and no unmarshaler.
+type displayedBill struct{ Cents int }
+
+func (b *displayedBill) MarshalJSON() ([]byte, error) {
+	return json.Marshal(map[string]int{"amount": b.Cents})
+}
+
+// An older value can lack the form of its marshaler, and can have half of a surrogate pair.
+func TestStrictRunContinuesWithAValueThatIsNowRefused(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		type input struct {
+			Bill displayedBill
+			Note json.RawMessage
+		}
+		e := f.engine(flow.Options{Strict: true})
+		w := flow.Register(e, "job", func(_ *flow.Context, in input) (int, error) { return in.Bill.Cents, nil })
+		_, err := w.Start(f.ctx(), "run", input{Bill: displayedBill{4200}})
+		requireInvalidField(t, err, "in.Bill")
+		start(f, w, "run", input{})
+		patchSnapshot(f, e, "run", func(snapshot map[string]any) {
+			snapshot["input"] = map[string]any{"json": `{"Bill":{"Cents":4200},"Note":"\ud800"}`}
+		})
+
+		f.drain(e)
+
+		require.Equal(t, 4200, result(f, w.Handle("run")))
+	})
+}
+
 type renamedByGo127 struct {
 	Price int `json:"€"`
 }
@@ -375,11 +404,9 @@ func TestIntegerThatCodecRoundsIsRejected(t *testing.T) {
 		for _, id := range []int64{snowflakeID, floatLikeID} {
 			v := map[string]any{"ids": []any{1, id}}
 			_, err := w.Start(f.ctx(), "run", v)
-			requireInvalidField(t, err, "in")
-			require.ErrorContains(t, err, ".ids[1]")
+			requireInvalidField(t, err, "in.ids[1]")
 			err = e.Signal(f.ctx(), "run", "item", v, "")
-			requireInvalidField(t, err, "payload")
-			require.ErrorContains(t, err, ".ids[1]")
+			requireInvalidField(t, err, "payload.ids[1]")
 		}
 		start(f, w, "run", any([]any{idLikeFloat, int64(1 << 60)})) // a float64 holds both exactly
 		start(f, w, "step", nil)
@@ -405,8 +432,7 @@ func TestIntegerThatUnmarshalJSONRoundsIsRejected(t *testing.T) {
 		w := flow.Register[selfDecodingFields, int](f.engine(flow.Options{}), "job", nil)
 
 		_, err := w.Start(f.ctx(), "run", selfDecodingFields{map[string]any{"id": snowflakeID}})
-		requireInvalidField(t, err, "in")
-		require.ErrorContains(t, err, ".id")
+		requireInvalidField(t, err, "in.id")
 		start(f, w, "run", selfDecodingFields{map[string]any{"amount": idLikeFloat}})
 	})
 }
@@ -434,6 +460,6 @@ func TestRunResultThatCannotBeDecodedBlocksRun(t *testing.T) {
 		e, _ := startFunc(f, func(*flow.Context) (report, error) { return report{errors.New("late")}, nil })
 		f.drain(e)
 
-		requireBlockedBy(f, e, "run", "report.Cause")
+		requireBlockedBy(f, e, "run", "result.Cause")
 	})
 }

@@ -204,7 +204,7 @@ func (p *repair) setOutcome(cp *checkpoint) (err error) {
 		cp.Data = payload{JSON: "null"}
 	case failure == nil:
 		cp.Kind = runlog.KindResult
-		cp.Data, err = p.encodeUntyped(p.run.ID, "result", result, maxStepResultBytes)
+		cp.Data, err = p.encodeUntyped("result", result, maxStepResultBytes)
 	case result != nil:
 		return invalid("failure", "must not be given together with a result")
 	case cp.Role == runformat.UndoRole:

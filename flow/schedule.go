@@ -61,7 +61,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 	}
 	opts.Start.Labels = maps.Clone(opts.Start.Labels)
 	s := &schedule{engine: e, id: runformat.SchedulePrefix + name, name: name, workflow: w.name, next: next, opts: opts}
-	s.encodeInput = func(runID string, at time.Time) (payload, error) { return encodeInput[In](e, runID, in(at)) }
+	s.encodeInput = func(at time.Time) (payload, error) { return encodeInput[In](e, in(at)) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.addWorkflowLocked("Schedule", s.id, s.execute)
@@ -85,7 +85,7 @@ type schedule struct {
 	engine             *Engine
 	id, name, workflow string // id is both the run ID and the workflow name of the schedule's own run
 	next               func(time.Time) time.Time
-	encodeInput        func(runID string, at time.Time) (payload, error)
+	encodeInput        func(at time.Time) (payload, error)
 	opts               ScheduleOptions
 
 	// When the engine's first call (firstActiveAt) and its current call (activeSince) of Run or Drain began. Neither changes during a call.
@@ -221,7 +221,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 			err = bugf("panic: %v", p)
 		}
 	}()
-	input, err := s.encodeInput(id, at)
+	input, err := s.encodeInput(at)
 	if err == nil {
 		r := e.newRun(s.workflow, id, input)
 		r.applyOptions(s.opts.Start)

@@ -61,7 +61,7 @@ func (e *Engine) newSignal(id, name string, payload any, key string) (signal, er
 	if err := cmp.Or(validateName("id", id), validateName("name", name), validateName("key", cmp.Or(key, "none"))); err != nil {
 		return signal{}, err
 	}
-	encoded, err := e.encodeUntyped(id, "payload", payload, maxUnreadSignalBytes)
+	encoded, err := e.encodeUntyped("payload", payload, maxUnreadSignalBytes)
 	return signal{Name: name, Payload: encoded, At: e.now()}, err
 }
 

@@ -29,7 +29,7 @@ func (c *Context) SetState(v any) {
 		c.stopIf(bugf("SetState was called in a branch; call it before or after Parallel, ForEach or Map"))
 	}
 	a := c.activation
-	state, err := a.encodeUntyped(c.RunID(), "state", v, maxStateOrReplyBytes)
+	state, err := a.encodeUntyped("state", v, maxStateOrReplyBytes)
 	c.blockIfInvalid("SetState", err)
 	a.locked(func() {
 		a.publisher.draft.state = &state
@@ -232,7 +232,7 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 	mayBeAwaited := number > a.initial.LastSignal || slices.ContainsFunc(a.initial.Requests, isOpen)
 	if mayBeAwaited {
 		var err error
-		if q.Reply, err = a.encodeUntyped(c.RunID(), "reply", reply, maxStateOrReplyBytes); err != nil {
+		if q.Reply, err = a.encodeUntyped("reply", reply, maxStateOrReplyBytes); err != nil {
 			q.Failure = runformat.ReplyInvalid
 			q.Error = shorten(toStorableText(err.Error()), maxDecodeErrorBytes)
 		}

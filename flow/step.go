@@ -81,7 +81,7 @@ type StepInfo struct {
 }
 
 // Step calls fn until it succeeds, stores its result as a checkpoint, and returns the result as decoded from that checkpoint. A replay
-// returns the stored result without calling fn. Results are JSON by default, so unexported fields are lost.
+// returns the stored result without calling fn. Results are JSON by default; see docs/values.md.
 //
 // fn executes at least once, and again after an error or a crash. So pass IdempotencyKey(ctx) to the service that fn calls, which can then
 // ignore a repeated request. fn must not use c. Its ctx ends if the engine loses the run's lease or a shutdown takes too long; see also
@@ -138,7 +138,7 @@ func stepWithResult[T any](c *Context, s *step, fn func(context.Context) (T, err
 			if err != nil {
 				return payload{}, err
 			}
-			return encodeStepResult(c.activation.Engine, c.RunID(), v)
+			return encodeStepResult(c.activation.Engine, v)
 		}
 	}
 	cp, err := c.callStep(s, opts)

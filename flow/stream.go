@@ -88,7 +88,7 @@ func Emit(ctx context.Context, v any) error {
 		return invalid("ctx", "must belong to a step")
 	}
 	a := em.activation
-	data, err := a.encodeUntyped(a.initial.ID, "v", v, maxStreamItemBytes)
+	data, err := a.encodeUntyped("v", v, maxStreamItemBytes)
 	if err != nil {
 		return err
 	}

@@ -14,8 +14,8 @@ import (
 // taken for Permanent, or for a transient error of a transaction.
 type unusableResultError struct{ error }
 
-func encodeStepResult[T any](e *Engine, runID string, v T) (payload, error) {
-	result, err := encodeAs[T](e, runID, "result", v, maxStepResultBytes)
+func encodeStepResult[T any](e *Engine, v T) (payload, error) {
+	result, err := encodeAs[T](e, "result", v, maxStepResultBytes)
 	if err != nil {
 		return payload{}, unusableResultError{err}
 	}

@@ -41,14 +41,14 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 		def = func(c *Context, input payload) (payload, error) {
 			out, err := fn(c, decodeInput[In](c, input))
 			if next := asContinueAsNew(err); next != nil {
-				input, err := encodeInput[In](e, c.RunID(), next.in)
+				input, err := encodeInput[In](e, next.in)
 				c.blockIfInvalid("ContinueAsNew", err)
 				return input, next
 			}
 			if err != nil {
 				return payload{}, err
 			}
-			result, err := encodeAs[Out](e, c.RunID(), "result", out, maxInputOrResultBytes)
+			result, err := encodeAs[Out](e, "result", out, maxInputOrResultBytes)
 			if err != nil { // block the run; failing it would make it or its parent refund an order that has succeeded
 				c.stopIf(unusableRunResultBug(name, err))
 			}
@@ -194,7 +194,7 @@ func (w *Workflow[In, Out]) prepareRun(ctx context.Context, id string, in In, op
 	if err := cmp.Or(validateName("id", id), err, w.engine.validateStartOptions("StartOptions", o)); err != nil {
 		return nil, o, err
 	}
-	input, err := encodeInput[In](w.engine, id, in)
+	input, err := encodeInput[In](w.engine, in)
 	if err != nil {
 		return nil, o, err
 	}

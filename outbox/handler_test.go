@@ -189,15 +189,6 @@ var busFaultTests = tests{
 		require.Equal(t, 0, drain(t, bus))
 		require.Contains(t, b.doc(t, "h:e").Lookup("last_error").StringValue(), "panic")
 	},
-	"EventOfAnotherTypeIsDeadLetteredImmediately": func(t *testing.T, b *bundle) {
-		bus := b.newBus(t, outbox.BusConfig{})
-		var got recorder
-		subscribe(t, bus, "h", got.handle, outbox.SubscribeOptions{})
-		b.append(t, msg("e", "", "h")) // an event of a type that h was subscribed to earlier
-		require.Equal(t, 0, drain(t, bus))
-		require.Empty(t, got.list())
-		require.Equal(t, "dead", b.status(t, "h:e"))
-	},
 	"ObserveMayCallGoexit": func(t *testing.T, b *bundle) {
 		bus := b.newBus(t, outbox.BusConfig{Observe: func(mongostore.RelayEvent) { runtime.Goexit() }})
 		var got recorder

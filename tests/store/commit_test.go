@@ -30,7 +30,7 @@ var commitTests = tests{
 			require.Equal(t, o.Total, loaded.Total)
 			require.Equal(t, version, loaded.Version)
 		}
-		require.Equal(t, `{"id":"o-1","definition_id":"orders","status":"RUNNING","version":10,"total":15,"notes":["a<b>&c","ü\u2028"]}`,
+		require.Equal(t, `{"id":"o-1","definition_id":"orders","status":"RUNNING","version":10,"total":15,"notes":["a<b>&c","ü`+"\u2028"+`"]}`,
 			b.doc(t, "o-1").Lookup("data").StringValue(), "the snapshot is compact JSON in field order")
 	},
 

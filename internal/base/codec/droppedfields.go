@@ -80,6 +80,8 @@ func isDataField(st reflect.Type, f reflect.StructField) bool {
 		return false
 	case isJSONField(f):
 		return true
+	case isFuncOrChan(f.Type):
+		return false
 	case isProtobufMessage(st):
 		return strings.Contains(string(f.Tag), "protobuf")
 	}

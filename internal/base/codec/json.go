@@ -82,8 +82,11 @@ func quotePointer(at jsontext.Pointer) string {
 	return fmt.Sprintf("%.200q", strings.Join(slices.Collect(at.Tokens()), "."))
 }
 
-// EncodeJSONUnchecked is like EncodeJSON, but drops what JSON cannot hold. Use it for a value that is compared, and not stored.
-func EncodeJSONUnchecked(v any) ([]byte, error) { return jsonv2.Marshal(v, inspect(v, nil).options()) }
+// EncodeJSONUnchecked is like EncodeJSON, but drops what JSON cannot hold. Use it for a value that is compared, and not stored. Such a
+// value may come from older data, which has not been checked.
+func EncodeJSONUnchecked(v any) ([]byte, error) {
+	return jsonv2.Marshal(v, inspect(v, nil).options(), jsontext.AllowInvalidUTF8(true))
+}
 
 // CheckRawJSON returns an *EncodeError unless text is JSON that a parser in any language can read.
 func CheckRawJSON(text []byte) error {

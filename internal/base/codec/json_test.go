@@ -104,7 +104,6 @@ func TestValueThatLosesDataIsRefused(t *testing.T) {
 		{map[int][2]polygon{7: {nil, square{}}}, ".7[1]", "use a concrete type"},
 		{struct{ Zone *time.Location }{time.Local}, ".Zone.name", "MarshalJSON"},
 		{struct{ N, n int }{0, 1}, ".n", "export the field"},
-		{struct{ f func() }{func() {}}, ".f", "export the field"},
 		{struct{ M *sync.Map }{filledSyncMap()}, ".M.m", "sync.Map"},
 		{struct {
 			Outer
@@ -198,8 +197,10 @@ func TestDataThatTheUserHasExcludedIsNoLoss(t *testing.T) {
 		locker sync.Locker
 		parts  [2]struct{ mu sync.Mutex }
 		cache  []int
+		locate func()
+		done   chan int
 		Shape  polygon `json:"-"`
-	}{locker: new(sync.Mutex), cache: []int{}, Shape: square{1}}
+	}{locker: new(sync.Mutex), cache: []int{}, locate: func() {}, done: make(chan int), Shape: square{1}}
 	locked.spin.Lock()
 	locked.parts[1].mu.Lock()
 	for _, v := range []any{locked, secret("x")} {
