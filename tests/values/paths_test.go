@@ -144,7 +144,9 @@ func (p trip[T, R]) throughBus(t *testing.T, send func(context.Context, *outbox.
 }
 
 func (p trip[T, R]) publish(t *testing.T) (R, error) {
-	return p.throughBus(t, func(ctx context.Context, bus *outbox.Bus) error { return bus.Publish(ctx, outbox.PublishOptions{}, p.sent) })
+	return p.throughBus(t, func(ctx context.Context, bus *outbox.Bus) error {
+		return bus.Publish(ctx, outbox.PublishOptions{}, p.sent)
+	})
 }
 
 func (p trip[T, R]) append(t *testing.T) (R, error) {

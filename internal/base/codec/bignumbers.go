@@ -69,7 +69,8 @@ func roundedLiteral(integer string) string {
 // isAmbiguous reports whether literal could be the JSON of either a big integer or a float64. For example, encoding/json writes
 // 1234567890123456800 for that int64, and also for the nearest float64, whose exact value is 1234567890123456768.
 func isAmbiguous(literal string) bool {
-	return isBigInteger(literal) && roundedLiteral(literal) == literal
+	const maxDigitsOfFloat = 17 // checking that first spares most integers the slow conversion
+	return isBigInteger(literal) && len(strings.Trim(literal, "-0")) <= maxDigitsOfFloat && roundedLiteral(literal) == literal
 }
 
 // fitsFloat64 reports whether a float64 can hold the integer without rounding it.
@@ -78,7 +79,7 @@ func fitsFloat64(integer string) bool {
 	return strconv.FormatFloat(f, 'f', 0, 64) == integer
 }
 
-// bigNumbers holds the JSON literals of the numbers beyond 2^53 in a Go value, in one set for floats and one for integers.
+// bigNumbers holds the JSON literals of a Go value's floats beyond 2^53, and of its ambiguous integers.
 type bigNumbers struct {
 	floats, integers map[string]bool
 	visited          visitedRefs
@@ -103,9 +104,9 @@ func (n bigNumbers) add(v reflect.Value) {
 	case v.Type() == reflect.TypeFor[big.Int]() && v.CanInterface():
 		integer := v.Interface().(big.Int)
 		n.addInteger(integer.String())
-	case v.CanInt():
+	case v.CanInt() && (v.Int() > maxSmallNumber || v.Int() < -maxSmallNumber):
 		n.addInteger(strconv.FormatInt(v.Int(), 10))
-	case v.CanUint():
+	case v.CanUint() && v.Uint() > maxSmallNumber:
 		n.addInteger(strconv.FormatUint(v.Uint(), 10))
 	case v.CanFloat() && math.Abs(v.Float()) > maxSmallNumber:
 		n.floats[strconv.FormatFloat(v.Float(), 'f', -1, v.Type().Bits())] = true
@@ -121,14 +122,24 @@ func (n bigNumbers) add(v reflect.Value) {
 			n.add(v.Index(i))
 		}
 	case kind == reflect.Map && n.visited.tryMarkVisited(v, v.Len()):
-		for entries := v.MapRange(); entries.Next(); {
-			n.add(entries.Value())
+		n.addEntries(v)
+	}
+}
+
+func (n bigNumbers) addEntries(m reflect.Value) {
+	if m.Type() == reflect.TypeFor[map[string]any]() && m.CanInterface() { // reflection would copy each value
+		for _, value := range m.Interface().(map[string]any) {
+			n.add(reflect.ValueOf(value))
 		}
+		return
+	}
+	for entries := m.MapRange(); entries.Next(); {
+		n.add(entries.Value())
 	}
 }
 
 func (n bigNumbers) addInteger(literal string) {
-	if isBigInteger(literal) {
+	if isAmbiguous(literal) {
 		n.integers[literal] = true
 	}
 }

@@ -33,6 +33,8 @@ type place struct {
 // pointer and an interface.
 const maxInspectionDepth = 40_000
 
+const tooDeepReason = "is cyclic, or nested too deeply"
+
 func inspect(v any, readAs reflect.Type) *inspection {
 	in := new(inspection)
 	if readAs != nil && readAs.Kind() == reflect.Interface {
@@ -68,13 +70,15 @@ func (in *inspection) addStep(step string) bool {
 	return false
 }
 
+func (in *inspection) addIndex(i int) bool { return in.addStep("[" + strconv.Itoa(i) + "]") }
+
 func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
 	if !t.needsInspection {
 		return true
 	}
 	at.depth++
 	if at.depth > maxInspectionDepth {
-		return in.lose("is cyclic, or nested too deeply")
+		return in.lose(tooDeepReason)
 	}
 	in.needsPointerMethods = in.needsPointerMethods || t.marshalerNeedsAddress && !v.CanAddr()
 	in.mayRoundIntegers = in.mayRoundIntegers || t.mayRoundIntegers
@@ -92,6 +96,9 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 		if v.NumMethod() > 0 && !at.hasOwnReader {
 			return in.lose("has the interface type %v, into which JSON cannot be decoded; use a concrete type, such as a string", v.Type())
 		}
+		if v.CanInterface() {
+			return in.visitUntyped(v.Interface(), at)
+		}
 		return in.visitHeldValue(v.Elem(), at)
 	case t.elem == nil:
 		return true
@@ -102,7 +109,7 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 	}
 	for i := range v.Len() {
 		if !in.visit(v.Index(i), t.elem, at) {
-			return in.addStep("[" + strconv.Itoa(i) + "]")
+			return in.addIndex(i)
 		}
 	}
 	return true
@@ -132,13 +139,8 @@ func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool 
 	if !t.elem.needsInspection {
 		return true
 	}
-	if m.Type().ConvertibleTo(untypedMapType) && m.CanInterface() { // reflection would allocate a copy of each value
-		for key, value := range m.Convert(untypedMapType).Interface().(map[string]any) {
-			if !isUntypedScalar(value) && !in.visitHeldValue(reflect.ValueOf(value), at) {
-				return in.addStep("." + key)
-			}
-		}
-		return true
+	if m.Type() == reflect.TypeFor[map[string]any]() && m.CanInterface() {
+		return in.visitUntyped(m.Interface(), at)
 	}
 	for entries := m.MapRange(); entries.Next(); {
 		if !in.visit(entries.Value(), t.elem, at) {
@@ -148,14 +150,30 @@ func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool 
 	return true
 }
 
-var untypedMapType = reflect.TypeFor[map[string]any]()
-
-func isUntypedScalar(v any) bool {
-	switch v.(type) {
-	case nil, string, float64, bool, int, int64:
-		return true
+// visitUntyped is visitHeldValue with a fast path for the types that JSON decodes into. Reflection would copy each value of a map.
+func (in *inspection) visitUntyped(v any, at place) bool {
+	at.depth++
+	if at.depth > maxInspectionDepth {
+		return in.lose(tooDeepReason)
 	}
-	return false
+	switch v := v.(type) {
+	case nil, string, float64, bool, int, int64:
+	case map[string]any:
+		for key, value := range v {
+			if !in.visitUntyped(value, at) {
+				return in.addStep("." + key)
+			}
+		}
+	case []any:
+		for i, item := range v {
+			if !in.visitUntyped(item, at) {
+				return in.addIndex(i)
+			}
+		}
+	default:
+		return in.visitHeldValue(reflect.ValueOf(v), at)
+	}
+	return true
 }
 
 // visitHeldValue visits a value in an interface. It is decoded as a string, number, bool, map or slice, and never into its own type.

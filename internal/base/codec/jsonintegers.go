@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"sync"
 )
 
 // A number literal is ambiguous if encoding/json writes it both for an integer and for a float64, as for int64(1234567890123456800) and
@@ -32,11 +33,11 @@ func MarkMergedIntegers(text []byte, v any, stored []byte) []byte {
 		return text
 	}
 	own := bigNumbersOf(v)
-	storedFloats := literalsOfFloats(stored)
+	storedFloats := sync.OnceValue(func() map[string]bool { return literalsOfFloats(stored) })
 	marks := bytes.Repeat([]byte{integerMark}, len(literals))
 	for i, literal := range literals {
 		// If a literal stands for both, the integer wins, because the float can be restored from it.
-		if !own.integers[literal] && (own.floats[literal] || storedFloats[literal]) {
+		if !own.integers[literal] && (own.floats[literal] || storedFloats()[literal]) {
 			marks[i] = floatMark
 		}
 	}
