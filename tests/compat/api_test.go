@@ -12,19 +12,24 @@ import (
 	"github.com/execstore/mongostore/tests/compat/release"
 )
 
-// TestAPI fails if apidiff finds an incompatible change in a public package since the latest release.
+// intendedBreaks are the incompatible changes, as apidiff prints them, for which the changelog has an upgrade step.
+var intendedBreaks = []string{"- Config.StrictJSON: removed"}
+
+// TestAPI fails if apidiff finds any other incompatible change in a public package since the latest release.
 func TestAPI(t *testing.T) {
 	b := useBuilds(t)
 	t.Parallel()
 	source := b.source(t, latestRelease)
 	apidiff := runInDir(t, filepath.Join(moduleRoot, "scripts", "tools"), "go", "tool", "-n", "apidiff")
+	var breaks []string
 	for _, module := range []string{".", "otelmongostore"} {
 		released := exportAPI(t, apidiff, source, module)
 		current := exportAPI(t, apidiff, moduleRoot, module)
 		for change := range strings.Lines(runInDir(t, moduleRoot, apidiff, "-m", "-incompatible", released, current)) {
-			t.Errorf("module in %q: %s", module, change)
+			breaks = append(breaks, strings.TrimSpace(change))
 		}
 	}
+	require.ElementsMatch(t, intendedBreaks, breaks)
 }
 
 // exportAPI writes the API of the module in a directory under root to a file, and returns the file's path.
