@@ -111,7 +111,9 @@ var wholeValueTests = tests{
 			Inf   json.Number
 		}
 		in := input{hooks: hooks{OnDone: func() {}}, Exact: "0.1000000000000000055511151231257827021181583404541015625", Inf: "+Inf"}
-		for name, v := range map[string]any{"hooks": struct{ hooks }{in.hooks}, "unset": d("v", in.Unset), "exact": d("v", in.Exact), "inf": d("v", in.Inf)} {
+		for name, v := range map[string]any{
+			"hooks": struct{ hooks }{in.hooks}, "unset": d("v", in.Unset), "exact": d("v", in.Exact), "inf": d("v", in.Inf),
+		} {
 			t.Run(name, func(t *testing.T) { b.create(t, name, mongostore.Changes{Trace: v}) })
 		}
 		b.create(t, "o-1", mongostore.Changes{Spawns: []mongostore.Spawn{{ChildID: "c", Input: in}}})

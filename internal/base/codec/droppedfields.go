@@ -28,6 +28,8 @@ func fieldsWithoutMember(st reflect.Type) (dropped []droppedField) {
 			isMember := func(m namedField) bool { return m.path == d.step[1:]+"." }
 			switch {
 			case !isDataField(owner, f):
+			case isProtobufMessage(owner) && f.IsExported() && f.Tag.Get("protobuf_oneof") != "":
+				d.reason = "is a oneof, into which JSON cannot be decoded; " + protobufRemedy
 			case !isJSONField(f):
 				d.reason = unexportedFieldReason(owner, f)
 			case tagOf(f, true).isFlattened && !slices.Contains(structs, derefType(f.Type)):
@@ -60,12 +62,14 @@ func fieldsBeside(source reflect.StructField, st reflect.Type, m *method) (dropp
 	return dropped
 }
 
+const protobufRemedy = "store the output of proto.Marshal or protojson.Marshal"
+
 func unexportedFieldReason(st reflect.Type, f reflect.StructField) string {
 	remedy := "give the type MarshalJSON and UnmarshalJSON methods, or store another type, such as a string"
 	if isProtobufMessage(st) {
-		remedy = "store the output of proto.Marshal or protojson.Marshal"
+		remedy = protobufRemedy
 	} else if isOwnPackage(f.PkgPath) {
-		remedy = "export the field, or tag it `json:\"-\"` if it need not be stored"
+		remedy = "export the field, or add JSON methods to the type; if the field need not be stored, tag it `json:\"-\"`"
 	}
 	return fmt.Sprintf("is set, but would be lost, because it is an unexported field of %v; %s", st, remedy)
 }

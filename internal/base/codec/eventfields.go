@@ -15,7 +15,11 @@ func DecodeEvent(text []byte, v any) error {
 	if err := DecodeJSON(text, v); err != nil {
 		return err
 	}
-	t := reflect.TypeOf(v)
+	target := reflect.ValueOf(v)
+	if held := target.Elem(); held.Kind() == reflect.Interface && held.Elem().Kind() == reflect.Pointer { // the decoder has filled that
+		target = held.Elem()
+	}
+	t := target.Type()
 	dec := jsontext.NewDecoder(bytes.NewBuffer(ToCurrentForm(text, t)), json.DefaultOptionsV1())
 	return findRenamedField(dec, t)
 }

@@ -1,7 +1,6 @@
 package codec
 
 import (
-	"bytes"
 	"encoding/json"
 	jsonv2 "encoding/json/v2"
 	"fmt"
@@ -23,7 +22,7 @@ type inspection struct {
 // place describes where in the whole value a part is.
 type place struct {
 	depth int
-	// isReadBack means that the library will decode the part into its own type, without an enclosing type's unmarshaler.
+	// isReadBack means that the library will decode the part into its declared type, without an enclosing type's unmarshaler.
 	isReadBack bool
 	// hasOwnReader means that an enclosing type decodes the part in its own unmarshaler.
 	hasOwnReader bool
@@ -38,7 +37,7 @@ const tooDeepReason = "is cyclic, or nested too deeply"
 func inspect(v any, readAs reflect.Type) *inspection {
 	in := new(inspection)
 	if readAs != nil && readAs.Kind() == reflect.Interface {
-		in.visitHeldValue(reflect.ValueOf(v), place{})
+		in.visitUntyped(v, place{isReadBack: true})
 	} else if v != nil {
 		in.visit(reflect.ValueOf(v), jsonTypeOf(reflect.TypeOf(v)), place{isReadBack: readAs != nil})
 	}
@@ -85,7 +84,7 @@ func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
 	inside := at
 	inside.hasOwnReader = at.hasOwnReader || t.hasUnmarshaler
 	inside.isReadBack = at.isReadBack && !t.hasUnmarshaler
-	return in.visitContents(v, t, inside) && (!t.isOneWay || !at.isReadBack || in.checkReadsOwnJSON(v))
+	return in.visitContents(v, t, inside) && (!t.isOneWay || !at.isReadBack || in.checkReadsOwnJSON(v, t))
 }
 
 func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool {
@@ -93,7 +92,8 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 	case v.Kind() == reflect.Struct:
 		return in.visitFields(v, t, at)
 	case v.Kind() == reflect.Interface && !v.IsNil():
-		if v.NumMethod() > 0 && !at.hasOwnReader {
+		// No receiver can restore an error, but one that chooses its own type can decode other interfaces.
+		if v.NumMethod() > 0 && (at.isReadBack || v.Type().Implements(reflect.TypeFor[error]()) && !at.hasOwnReader) {
 			return in.lose("has the interface type %v, into which JSON cannot be decoded; use a concrete type, such as a string", v.Type())
 		}
 		if v.CanInterface() {
@@ -133,8 +133,9 @@ func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 }
 
 func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
-	if t.hasUndecodableKeys && m.Len() > 0 && at.isReadBack {
-		return in.lose("has keys of type %v, into which JSON cannot be decoded; add an UnmarshalText method", m.Type().Key())
+	in.needsPointerMethods = in.needsPointerMethods || t.keysNeedAddress
+	if t.hasOneWayKeys && at.isReadBack && !in.checkReadsOwnKeys(m) {
+		return false
 	}
 	if !t.elem.needsInspection {
 		return true
@@ -184,7 +185,10 @@ func (in *inspection) visitHeldValue(v reflect.Value, at place) bool {
 	t := jsonTypeOf(v.Type())
 	if t.bsonType != nil && !isNilOrEmpty(v) {
 		return in.lose("holds a %v in an interface, so it would be decoded as another type, which matches nothing in MongoDB; "+
-			"use a struct with a field of that type", t.bsonType)
+			"use a field of that type in place of the interface", t.bsonType)
+	}
+	if at.isReadBack && v.Type() == reflect.TypeFor[json.Number]() && isRoundedInInterface(v.String()) {
+		return in.lose("holds a json.Number in an interface, so it would be rounded to a float64; use a string or a field of that type")
 	}
 	at.isReadBack = false
 	return in.visit(v, t, at)
@@ -193,28 +197,4 @@ func (in *inspection) visitHeldValue(v reflect.Value, at place) bool {
 func isNilOrEmpty(v reflect.Value) bool {
 	kind := v.Kind()
 	return kind == reflect.Pointer && v.IsNil() || (kind == reflect.Slice || kind == reflect.Map) && v.Len() == 0
-}
-
-// checkReadsOwnJSON checks a value whose marshaler and unmarshaler may not match.
-func (in *inspection) checkReadsOwnJSON(v reflect.Value) bool {
-	if !v.CanInterface() {
-		return true
-	}
-	original := ensureAddressable(v).Addr().Interface()
-	text, err := jsonv2.Marshal(original, pointerMethodOptions)
-	if err != nil {
-		return true // encoding the whole value reports that
-	}
-	decoded := reflect.New(v.Type()).Interface()
-	if DecodeJSON(text, decoded) == nil && (reflect.DeepEqual(original, decoded) || encodesTo(decoded, text)) {
-		return true
-	}
-	return in.lose("has type %v, which does not decode its own JSON; give it both MarshalJSON and UnmarshalJSON, or both text methods",
-		v.Type())
-}
-
-func encodesTo(v any, want json.RawMessage) bool {
-	defer func() { _ = recover() }() // a marshaler may panic on a value that has lost its data
-	text, err := jsonv2.Marshal(v, pointerMethodOptions)
-	return err == nil && bytes.Equal(text, want)
 }

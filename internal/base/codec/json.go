@@ -36,7 +36,15 @@ func marshalKeyAsVersion1[T any](enc *jsontext.Encoder, v T) error {
 	if container != jsontext.KindBeginObject || tokens%2 != 0 {
 		return errors.ErrUnsupported
 	}
-	return jsonv2.MarshalEncode(enc, v, json.CallMethodsWithLegacySemantics(true), jsonv2.WithMarshalers(nil))
+	var key any = v
+	if _, isDecoded := key.(encoding.TextUnmarshaler); !isDecoded { // a MarshalText with a pointer receiver would make the key undecodable
+		key = reflect.ValueOf(v).Elem().Interface()
+	}
+	return jsonv2.MarshalEncode(enc, key, json.CallMethodsWithLegacySemantics(true), jsonv2.WithMarshalers(nil))
+}
+
+func marshalWithPointerMethods(addressable reflect.Value) ([]byte, error) {
+	return jsonv2.Marshal(addressable.Addr().Interface(), pointerMethodOptions)
 }
 
 // EncodeJSON returns the JSON of a user's value, or an *EncodeError if that JSON would lose data. Pass the final text to MarkIntegers.

@@ -1,6 +1,7 @@
 package codec_test
 
 import (
+	"context"
 	"encoding/json"
 	"encoding/json/jsontext"
 	jsonv2 "encoding/json/v2"
@@ -50,6 +51,12 @@ type (
 		Shape polygon `json:",omitempty"`
 	}
 	spinLock struct{ state int32 }
+
+	card           struct{ Number string } // masks its number
+	withDefaults   struct{ Err error }     // decodes like a plain struct
+	namedByPointer int                     // has only MarshalText, with a pointer receiver
+	prefixed       string                  // has only UnmarshalText
+	stamped        struct{ At time.Time }  // writes a further member
 )
 
 func (s square) Area() int                        { return s.Side * s.Side }
@@ -72,6 +79,19 @@ func (o optional[T]) MarshalJSON() ([]byte, error)  { return json.Marshal(o.Valu
 func (o *optional[T]) UnmarshalJSON(b []byte) error { return json.Unmarshal(b, &o.Value) }
 func (s *spinLock) Lock()                           { s.state = 1 }
 func (s *spinLock) Unlock()                         { s.state = 0 }
+
+func (c *card) MarshalJSON() ([]byte, error)         { return []byte(`{"Number":"****"}`), nil }
+func (*namedByPointer) MarshalText() ([]byte, error) { return []byte("name"), nil }
+func (p *prefixed) UnmarshalText(b []byte) error     { *p = prefixed(b[2:]); return nil }
+
+func (s stamped) MarshalJSON() ([]byte, error) {
+	return json.Marshal(map[string]any{"At": s.At, "Unix": s.At.Unix()})
+}
+
+func (w *withDefaults) UnmarshalJSON(b []byte) error {
+	type plain withDefaults
+	return json.Unmarshal(b, (*plain)(w))
+}
 
 func (p *parsesDate) UnmarshalJSON(b []byte) (err error) {
 	p.Time, err = time.Parse(`"2006-01-02"`, string(b))
@@ -100,8 +120,7 @@ func TestValueThatLosesDataIsRefused(t *testing.T) {
 		v            any
 		path, reason string
 	}{
-		{list{Next: &list{Shape: square{}}}, ".Next.Shape", "interface type codec_test.polygon"},
-		{map[int][2]polygon{7: {nil, square{}}}, ".7[1]", "use a concrete type"},
+		{map[int][2]error{7: {nil, context.DeadlineExceeded}}, ".7[1]", "interface type error"},
 		{struct{ Zone *time.Location }{time.Local}, ".Zone.name", "MarshalJSON"},
 		{struct{ N, n int }{0, 1}, ".n", "export the field"},
 		{struct{ M *sync.Map }{filledSyncMap()}, ".M.m", "sync.Map"},
@@ -149,12 +168,29 @@ func TestDriversTypeIsRefusedOnlyIfItIsDecodedIntoAnInterface(t *testing.T) {
 	}
 }
 
+func TestNumberIsRefusedOnlyIfAnInterfaceWouldRoundIt(t *testing.T) {
+	t.Parallel()
+	precise := map[string]any{"price": json.Number("12345678901234567.89")}
+	requireRefused(t, precise, reflect.TypeOf(precise), ".price", "rounded to a float64")
+	requireRefused(t, precise, reflect.TypeFor[any](), ".price", "rounded to a float64")
+	_, err := codec.EncodeJSON(precise, nil)
+	require.NoError(t, err)
+	_, err = codec.EncodeJSON([]any{json.Number("19.90"), json.Number("123456789012345678901234567890")}, reflect.TypeFor[any]())
+	require.NoError(t, err)
+}
+
 func TestValueThatItsOwnTypeCannotDecodeCanOnlyBeSent(t *testing.T) {
 	t.Parallel()
 	for path, v := range map[string]any{
 		"":             writesJSON{1},
 		".A":           struct{ A *writesHidden }{&writesHidden{1}},
 		".B":           struct{ B readsText }{},
+		".G":           struct{ G card }{card{"4242"}},
+		".H":           struct{ H secret }{"x"},
+		".I":           struct{ I withDefaults }{withDefaults{context.DeadlineExceeded}},
+		".J":           struct{ J map[prefixed]int }{map[prefixed]int{"abc": 1}},
+		".K":           struct{ K map[any]int }{map[any]int{1: 1}},
+		".Next.Shape":  list{Next: &list{Shape: square{}}},
 		"[0]":          []writesText{1},
 		".C":           struct{ C map[structKey]int }{map[structKey]int{{}: 1}},
 		".D":           struct{ D map[writesText]int }{map[writesText]int{1: 1}},
@@ -175,6 +211,7 @@ func TestValueThatLosesNothingArrives(t *testing.T) {
 	for _, v := range []any{
 		"\uFFFD\U0001F600\u2028\x00<", `\ud800`, []byte(invalidUTF8), list{Next: &list{}}, addsTotal{1}, streamed{"a"},
 		map[string]readsShape{"a": {square{1}}}, struct{ W *writesJSON }{}, writesHidden{}, map[structKey]int(nil),
+		map[float64]int{1.5: 1}, map[any]int{"a": 1}, map[byPointer]int{{1}: 1}, map[namedByPointer]big.Int{1: *big.NewInt(5)},
 		map[string]byPointer{"a": {2}}, map[byPointer]byPointer{{1}: {2}}, optional[int]{Value: 1}, struct{ *hiddenInner }{},
 		struct{ hiddenInner }{hiddenInner{1}}, struct{ netip.Addr }{netip.IPv6Loopback()}, struct{ big.Int }{*big.NewInt(5)},
 		struct {
@@ -203,7 +240,7 @@ func TestDataThatTheUserHasExcludedIsNoLoss(t *testing.T) {
 	}{locker: new(sync.Mutex), cache: []int{}, locate: func() {}, done: make(chan int), Shape: square{1}}
 	locked.spin.Lock()
 	locked.parts[1].mu.Lock()
-	for _, v := range []any{locked, secret("x")} {
+	for _, v := range []any{locked, stamped{time.Now()}} {
 		_, err := codec.EncodeJSON(v, reflect.TypeOf(v))
 		require.NoError(t, err)
 	}
@@ -211,7 +248,10 @@ func TestDataThatTheUserHasExcludedIsNoLoss(t *testing.T) {
 
 func TestPointerMethodsChangeNoOtherPartOfTheJSON(t *testing.T) {
 	t.Parallel()
-	others := []any{map[secret]secret{"a": "b"}, map[currency]currency{"usd": "eur"}, map[netip.Addr][]int{netip.IPv6Loopback(): nil}, time.Second}
+	others := []any{
+		map[secret]secret{"a": "b"}, map[currency]currency{"usd": "eur"}, map[netip.Addr][]int{netip.IPv6Loopback(): nil}, time.Second,
+		map[namedByPointer]int{1: 1},
+	}
 	want, err := json.Marshal(append(others, 5))
 	require.NoError(t, err)
 	got, err := codec.EncodeJSON(append(others, *big.NewInt(5)), nil)

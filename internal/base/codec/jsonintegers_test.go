@@ -94,7 +94,8 @@ func TestDecodeJSONConvertsOnlyNumbersInInterfaces(t *testing.T) {
 		`"Null":null,"Defined":1790000000000000123}`
 	require.NoError(t, DecodeJSON([]byte(text), &got))
 	pointee := any(1.5)
-	require.Equal(t, target{embedded{bigID}, &pointee, map[int][1]any{1: {2.0}}, "3", 1.79e18, numberKeeper{json.Number("4")}, nil, bigID}, got)
+	want := target{embedded{bigID}, &pointee, map[int][1]any{1: {2.0}}, "3", 1.79e18, numberKeeper{json.Number("4")}, nil, bigID}
+	require.Equal(t, want, got)
 }
 
 func TestBigIntegerArrivesInAnEmbeddedUnexportedStructWithAName(t *testing.T) {

@@ -19,7 +19,8 @@ type jsonType struct {
 	isOneWay              bool // the type declares a marshaler or an unmarshaler without its counterpart
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
-	hasUndecodableKeys    bool
+	hasOneWayKeys         bool         // a key may not decode to the same key
+	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
 	// These fields do not describe what a type's own marshaler writes. Like a custom Codec, that method is responsible for its output.
@@ -70,10 +71,12 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 	case marshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
 	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
 		j.elem = types.describe(t.Elem())
-		j.hasUndecodableKeys = kind == reflect.Map && !isDecodableMapKey(t.Key())
+		if kind == reflect.Map {
+			j.describeKeys(t.Key())
+		}
 	}
 	j.needsInspection = t.Kind() == reflect.Interface ||
-		j.isOneWay || j.marshalerNeedsAddress || j.mayRoundIntegers || j.hasUndecodableKeys || len(j.droppedFields) > 0
+		j.isOneWay || j.marshalerNeedsAddress || j.mayRoundIntegers || j.hasOneWayKeys || j.keysNeedAddress || len(j.droppedFields) > 0
 	return j
 }
 
@@ -114,22 +117,26 @@ func (types jsonTypes) markThoseThatNeedInspection() {
 	}
 }
 
-// isOneWay reports whether a type may be unable to decode its own JSON. A JSON unmarshaler counts as the counterpart of any form.
+// isOneWay reports whether a type may be unable to decode its own JSON. A JSON unmarshaler counts as the counterpart of any marshaler.
 func isOneWay(marshaler, unmarshaler *method) bool {
-	if unmarshaler == nil {
-		return marshaler != nil
+	if marshaler == nil || unmarshaler == nil {
+		return marshaler != unmarshaler
 	}
-	return unmarshaler.isText && (marshaler == nil || !marshaler.isText)
+	return unmarshaler.isText && !marshaler.isText
 }
 
-func isDecodableMapKey(t reflect.Type) bool {
-	switch p := reflect.PointerTo(t); {
-	case t.Kind() == reflect.String || p.Implements(unmarshalText.iface):
-		return true
-	case p.Implements(marshalText.iface) || p.Implements(appendText.iface):
-		return false
+// describeKeys considers only the text methods, because encoding/json calls no others for a key. It does not marshal a string with them.
+func (j *jsonType) describeKeys(key reflect.Type) {
+	marshaler := firstMethodOf(key, []*method{appendText, marshalText})
+	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
+	switch kind := key.Kind(); {
+	case kind == reflect.String:
+		j.hasOneWayKeys = hasUnmarshaler
+	case marshaler != nil && hasUnmarshaler:
+		j.keysNeedAddress = !key.Implements(marshaler.iface)
+	default:
+		j.hasOneWayKeys = marshaler != nil || hasUnmarshaler || kind < reflect.Int || kind > reflect.Uintptr
 	}
-	return t.Kind() >= reflect.Int && t.Kind() <= reflect.Uintptr
 }
 
 // bsonTypeIn returns the type of either version of the driver, such as ObjectID, that t is or holds in pointers, slices and maps.

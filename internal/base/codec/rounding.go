@@ -23,8 +23,8 @@ func checkOwnUnmarshalersKeepIntegers(v any, text []byte, readAs reflect.Type) e
 	})
 }
 
-// CheckIntegersAreKept returns an *EncodeError if a decoder rounds a big integer in v to a float64, as encoding/json does for an int64 in an
-// interface. The error omits the integer, which may be secret. An integer that is omitted or converted in another way is not reported.
+// CheckIntegersAreKept returns an *EncodeError if a decoder rounds a big integer in v to a float64, as encoding/json does for an int64 in
+// an interface. The error omits the integer, which may be secret. An integer that is omitted or converted in another way is not reported.
 //
 // text is the JSON of v, or nil if the caller does not have it. decode must return v after the codec has encoded and decoded it, or nil. It
 // is called only if v may contain an integer beyond 2^53.
