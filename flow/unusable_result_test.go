@@ -359,6 +359,23 @@ func TestUnusableResultNeverTurnsIntoAFailureAfterResume(t *testing.T) {
 	})
 }
 
+func TestResumedStepCountsAsAStoredCall(t *testing.T) {
+	withShipping(t, func(_ *testing.T, s *shipping) {
+		s.opts.Strict = true
+		s.begin(s.charge("a"), s.ship())
+		s.fix()
+		s.deploy(s.charge("a"), func(c *flow.Context) error {
+			_, err := flow.Step(c, "ship v2", s.send)
+			return err
+		})
+
+		s.resume()
+
+		s.requireBlocked(`does not reach the stored call "step ship"`, "charge a", "ship")
+		s.requireShipRequests(1)
+	})
+}
+
 type writerFunc func([]byte) (int, error)
 
 func (w writerFunc) Write(p []byte) (int, error) { return w(p) }

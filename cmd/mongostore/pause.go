@@ -116,6 +116,9 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 	case s.Err != nil:
 		return nil, s.Err
 	case verdict.ChangesRun():
+		if verdict == runquery.Unblock && decodeState(in).HasStepAwaitingResume() {
+			x.app.logf("%s has a step that has succeeded, and a resume executes it again; to avoid that, see `mongostore help resolve`", name)
+		}
 		return x.planVerdict(verdict, s.ID), nil
 	case verdict == runquery.SkipWaitingForSlot:
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))

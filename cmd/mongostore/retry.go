@@ -134,6 +134,9 @@ func (x *executionBackend) planRetry(in *mongostore.Inspection) (itemChange, err
 	switch verdict := runquery.RetryVerdict(condition, runquery.RetryOptions{SkipPaused: true, IsLeased: in.LeasedUntil.After(now)}); {
 	case verdict == runquery.SkipPaused:
 		return nil, cannotChange(a.nameItem(id)+" is paused", "use "+a.suggest("resume", id))
+	case verdict == runquery.EndBackoff && decodeState(in).HasStepAwaitingResume():
+		return nil, cannotChange(a.nameItem(id)+" is blocked by a step that has succeeded, which a retry does not repeat",
+			"to execute it again, use "+a.suggest("resume", id)+"; to supply its result, see `mongostore help resolve`")
 	case in.LeasedUntil.After(now) && verdict.ChangesRun():
 		return x.planVerdict(verdict, id), nil
 	case in.LeasedUntil.After(now):

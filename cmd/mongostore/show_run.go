@@ -206,6 +206,8 @@ func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 		return "due but unclaimed; check that an engine runs this queue"
 	case d.Status == runformat.Retrying && run.HasHeldWait():
 		return "blocked by an unread signal; see docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
+	case d.Status == runformat.Retrying && run.HasStepAwaitingResume():
+		return "blocked by a step that has succeeded without a stored result; see docs/repair.md#a-result-that-cannot-be-stored"
 	case d.Status == runformat.Retrying && d.ActivePath == runformat.BlockedCall:
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == runformat.Retrying:

@@ -29,10 +29,9 @@ func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
 		})
 	}
 	weight = 2
-	s.requireRun(t, "show -flow resumed", exitOK, `"step ship" has succeeded`, "resolve the step with a result")
+	s.requireRun(t, "show -flow resumed", exitOK, `"step ship" has succeeded`, "resolve the step with a result", "without a stored result")
 
-	s.requireRun(t, "retry -flow resumed -yes", exitOK)
-	s.drain(t)
+	s.requireRun(t, "retry -flow resumed -yes", exitProblemFound, "a retry does not repeat")
 	s.requireRun(t, "retry -flow -all -yes", exitOK)
 	s.drain(t)
 	s.requireRun(t, "pause -flow resumed resolved -yes", exitOK)
@@ -42,7 +41,7 @@ func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
 	require.Equal(t, runformat.Done, s.describe(t, "resolved").Summary.Status)
 	require.Equal(t, runformat.Retrying, s.describe(t, "resumed").Summary.Status)
 
-	s.requireChange(t, "resume resumed", 1)
+	s.requireRun(t, "resume resumed -yes", exitOK, "executes it again")
 	s.drain(t)
 
 	require.Equal(t, runformat.Done, s.describe(t, "resumed").Summary.Status)
