@@ -139,10 +139,10 @@ var goTypeTests = tests{
 		b.commit(t, stored, mongostore.Changes{})
 		inner := figure(square{1})
 		for field, change := range map[string]func(*drawing){
-			"Execution.shape":          func(d *drawing) { d.Shape = square{2} },
-			"Execution.pages[1].front": func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
-			"Execution.err":            func(d *drawing) { d.Err = errors.New("boom") },
-			"Execution.price":          func(d *drawing) { d.Price = &cents{5} },
+			"Execution.shape":         func(d *drawing) { d.Shape = square{2} },
+			"Execution.pages.1.front": func(d *drawing) { d.Pages = []map[string]*figure{nil, {"front": &inner}} },
+			"Execution.err":           func(d *drawing) { d.Err = errors.New("boom") },
+			"Execution.price":         func(d *drawing) { d.Price = &cents{5} },
 		} {
 			for _, o := range []drawing{{Header: header("new")}, *stored} {
 				change(&o)

@@ -11,13 +11,12 @@ import (
 
 // droppedField is a field that does not survive in the JSON of its struct. A value loses data if the field is set.
 type droppedField struct {
-	index          []int
-	step           string // the Go names that lead to the field, such as ".Base.ID"
-	reason         string
-	onlyIfReadBack bool // the field is written, but its own struct cannot decode it
+	index  []int
+	step   string // the Go names that lead to the field, such as ".Base.ID"
+	reason string
 }
 
-// fieldsWithoutMember returns the fields that the JSON of a struct without a marshaler drops.
+// fieldsWithoutMember returns the fields of a struct that encoding/json neither writes nor reads.
 func fieldsWithoutMember(st reflect.Type) (dropped []droppedField) {
 	members := layoutOf(st).current
 	var add func(prefix droppedField, structs []reflect.Type)
@@ -36,10 +35,6 @@ func fieldsWithoutMember(st reflect.Type) (dropped []droppedField) {
 				add(d, append(structs, derefType(f.Type)))
 			case !slices.ContainsFunc(members, isMember):
 				d.reason = fmt.Sprintf("is set, but JSON would drop it, because another field of %v has its name; give each its own json tag", st)
-			}
-			if d.reason == "" && isDataField(owner, f) && f.Anonymous && !f.IsExported() && f.Type.Kind() == reflect.Pointer {
-				d.reason = "is an embedded pointer to an unexported struct, into which JSON cannot be decoded; embed the struct by value"
-				d.onlyIfReadBack = true
 			}
 			if d.reason != "" {
 				dropped = append(dropped, d)

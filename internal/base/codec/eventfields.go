@@ -98,7 +98,7 @@ func missingFields(st reflect.Type, isPresent []bool) (names []string) {
 			names = append(names, f.name)
 		}
 	}
-	if jsonTypeOf(st).isOneWay { // its marshaler may have written unexported fields, which nothing decodes
+	if jsonTypeOf(st).hasOnlyMarshaler { // its marshaler may have written unexported fields, which nothing decodes
 		for f := range st.Fields() {
 			if !isJSONField(f) && isDataField(st, f) {
 				names = append(names, f.Name)

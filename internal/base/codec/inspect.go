@@ -13,17 +13,19 @@ import (
 // inspection is what a walk through a value has found out about its JSON. The walk ends at the first loss, and skips every part whose type
 // alone shows that nothing can be found; see jsonType.needsInspection.
 type inspection struct {
+	isReadBack bool // the library will decode the value
+
 	loss                *EncodeError
 	stepsToLoss         []string // the last step first; prepending each to a string would copy the path once for each level
 	needsPointerMethods bool     // a value that is not addressable has a marshaler with a pointer receiver
+	mayNotDecode        bool     // only decoding the value can show whether its own type reads its JSON
 	mayRoundIntegers    bool     // a type decodes interfaces in its own unmarshaler
 }
 
 // place describes where in the whole value a part is.
 type place struct {
-	depth int
-	// isReadBack means that the library will decode the part into its declared type, without an enclosing type's unmarshaler.
-	isReadBack bool
+	depth         int
+	isInInterface bool
 	// hasOwnReader means that an enclosing type decodes the part in its own unmarshaler.
 	hasOwnReader bool
 }
@@ -35,11 +37,11 @@ const maxInspectionDepth = 40_000
 const tooDeepReason = "is cyclic, or nested too deeply"
 
 func inspect(v any, readAs reflect.Type) *inspection {
-	in := new(inspection)
+	in := &inspection{isReadBack: readAs != nil}
 	if readAs != nil && readAs.Kind() == reflect.Interface {
-		in.visitUntyped(v, place{isReadBack: true})
+		in.visitUntyped(v, place{})
 	} else if v != nil {
-		in.visit(reflect.ValueOf(v), jsonTypeOf(reflect.TypeOf(v)), place{isReadBack: readAs != nil})
+		in.visit(reflect.ValueOf(v), jsonTypeOf(reflect.TypeOf(v)), place{})
 	}
 	return in
 }
@@ -79,12 +81,22 @@ func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
 	if at.depth > maxInspectionDepth {
 		return in.lose(tooDeepReason)
 	}
-	in.needsPointerMethods = in.needsPointerMethods || t.marshalerNeedsAddress && !v.CanAddr()
+	lacksAddress := t.marshalerNeedsAddress && !v.CanAddr()
+	in.needsPointerMethods = in.needsPointerMethods || lacksAddress || t.keysNeedAddress
 	in.mayRoundIntegers = in.mayRoundIntegers || t.mayRoundIntegers
-	inside := at
-	inside.hasOwnReader = at.hasOwnReader || t.hasUnmarshaler
-	inside.isReadBack = at.isReadBack && !t.hasUnmarshaler
-	return in.visitContents(v, t, inside) && (!t.isOneWay || !at.isReadBack || in.checkReadsOwnJSON(v, t))
+	in.mayNotDecode = in.mayNotDecode || t.mayNotDecode
+	isDecodedByDefault := in.isReadBack && !at.isInInterface && !at.hasOwnReader
+	if t.hasOnlyMarshaler && !isDecodedByDefault {
+		return true
+	}
+	at.hasOwnReader = at.hasOwnReader || t.hasUnmarshaler
+	if !in.visitContents(v, t, at) {
+		return false
+	}
+	if t.hasOnlyMarshaler && lacksAddress && !t.hasUnmarshaler && v.CanInterface() && pointerMarshalerLosesData(v) {
+		return in.lose("has type %v, whose marshaler changes or omits data; add the matching unmarshaler, or store another type", v.Type())
+	}
+	return true
 }
 
 func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool {
@@ -92,10 +104,10 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 	case v.Kind() == reflect.Struct:
 		return in.visitFields(v, t, at)
 	case v.Kind() == reflect.Interface && !v.IsNil():
-		// No receiver can restore an error, but one that chooses its own type can decode other interfaces.
-		if v.NumMethod() > 0 && (at.isReadBack || v.Type().Implements(reflect.TypeFor[error]()) && !at.hasOwnReader) {
+		if v.Type().Implements(reflect.TypeFor[error]()) && !at.hasOwnReader { // no receiver could restore it
 			return in.lose("has the interface type %v, into which JSON cannot be decoded; use a concrete type, such as a string", v.Type())
 		}
+		in.mayNotDecode = in.mayNotDecode || v.NumMethod() > 0
 		if v.CanInterface() {
 			return in.visitUntyped(v.Interface(), at)
 		}
@@ -118,7 +130,7 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 	for _, f := range t.droppedFields {
 		value, err := v.FieldByIndexErr(f.index)
-		if err == nil && holdsData(value) && (!f.onlyIfReadBack || at.isReadBack) {
+		if err == nil && holdsData(value) {
 			in.lose("%s", f.reason)
 			return in.addStep(f.step)
 		}
@@ -133,10 +145,6 @@ func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 }
 
 func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
-	in.needsPointerMethods = in.needsPointerMethods || t.keysNeedAddress
-	if t.hasOneWayKeys && at.isReadBack && !in.checkReadsOwnKeys(m) {
-		return false
-	}
 	if !t.elem.needsInspection {
 		return true
 	}
@@ -187,10 +195,10 @@ func (in *inspection) visitHeldValue(v reflect.Value, at place) bool {
 		return in.lose("holds a %v in an interface, so it would be decoded as another type, which matches nothing in MongoDB; "+
 			"use a field of that type in place of the interface", t.bsonType)
 	}
-	if at.isReadBack && v.Type() == reflect.TypeFor[json.Number]() && isRoundedInInterface(v.String()) {
+	if in.isReadBack && !at.hasOwnReader && v.Type() == reflect.TypeFor[json.Number]() && isRoundedInInterface(v.String()) {
 		return in.lose("holds a json.Number in an interface, so it would be rounded to a float64; use a string or a field of that type")
 	}
-	at.isReadBack = false
+	at.isInInterface = true
 	return in.visit(v, t, at)
 }
 

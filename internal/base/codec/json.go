@@ -1,6 +1,7 @@
 package codec
 
 import (
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"encoding/json/jsontext"
@@ -43,10 +44,6 @@ func marshalKeyAsVersion1[T any](enc *jsontext.Encoder, v T) error {
 	return jsonv2.MarshalEncode(enc, key, json.CallMethodsWithLegacySemantics(true), jsonv2.WithMarshalers(nil))
 }
 
-func marshalWithPointerMethods(addressable reflect.Value) ([]byte, error) {
-	return jsonv2.Marshal(addressable.Addr().Interface(), pointerMethodOptions)
-}
-
 // EncodeJSON returns the JSON of a user's value, or an *EncodeError if that JSON would lose data. Pass the final text to MarkIntegers.
 //
 // readAs is the type into which the library will decode the JSON. It is nil if the receiver chooses the type, so that v's own type need not
@@ -59,10 +56,16 @@ func EncodeJSON(v any, readAs reflect.Type) ([]byte, error) {
 		return nil, &EncodeError{Reason: "cannot be encoded" + locateFailure(v, found.options()) + ": " + err.Error(), Cause: err}
 	case found.loss != nil:
 		return nil, found.lossWithPath()
-	case found.mayRoundIntegers:
-		return text, checkOwnUnmarshalersKeepIntegers(v, text, readAs)
+	case found.mayNotDecode && readAs != nil:
+		err = checkDecodes(readAs, text, v)
 	}
-	return text, nil
+	if err == nil && found.mayRoundIntegers {
+		err = CheckIntegersAreKept(v, text, func() any {
+			decoded, _ := decodeAs(cmp.Or(readAs, reflect.TypeOf(v)), text, v) // a type that is only sent need not be decodable
+			return decoded
+		})
+	}
+	return text, err
 }
 
 // locateFailure encodes v again to find the part at which the encoder fails, because the errors of version 1 do not say. The result is

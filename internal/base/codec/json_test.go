@@ -55,8 +55,16 @@ type (
 	card           struct{ Number string } // masks its number
 	withDefaults   struct{ Err error }     // decodes like a plain struct
 	namedByPointer int                     // has only MarshalText, with a pointer receiver
-	prefixed       string                  // has only UnmarshalText
-	stamped        struct{ At time.Time }  // writes a further member
+	panicsWhenRead int
+	inheritsReader struct {
+		withDefaults
+		Cents int
+	}
+	stamped struct { // writes its time in UTC, and a further member
+		At    time.Time
+		Meta  any
+		Lines []writesHidden
+	}
 )
 
 func (s square) Area() int                        { return s.Side * s.Side }
@@ -82,10 +90,11 @@ func (s *spinLock) Unlock()                         { s.state = 0 }
 
 func (c *card) MarshalJSON() ([]byte, error)         { return []byte(`{"Number":"****"}`), nil }
 func (*namedByPointer) MarshalText() ([]byte, error) { return []byte("name"), nil }
-func (p *prefixed) UnmarshalText(b []byte) error     { *p = prefixed(b[2:]); return nil }
+func (*panicsWhenRead) UnmarshalJSON([]byte) error   { panic("not implemented") }
+func (inheritsReader) MarshalJSON() ([]byte, error)  { return []byte(`{"Cents":1}`), nil }
 
 func (s stamped) MarshalJSON() ([]byte, error) {
-	return json.Marshal(map[string]any{"At": s.At, "Unix": s.At.Unix()})
+	return json.Marshal(map[string]any{"At": s.At.UTC(), "Meta": s.Meta, "Unix": s.At.Unix()})
 }
 
 func (w *withDefaults) UnmarshalJSON(b []byte) error {
@@ -173,6 +182,7 @@ func TestNumberIsRefusedOnlyIfAnInterfaceWouldRoundIt(t *testing.T) {
 	precise := map[string]any{"price": json.Number("12345678901234567.89")}
 	requireRefused(t, precise, reflect.TypeOf(precise), ".price", "rounded to a float64")
 	requireRefused(t, precise, reflect.TypeFor[any](), ".price", "rounded to a float64")
+	requireRefused(t, []any{[]bson.M{precise}}, reflect.TypeFor[any](), "[0][0].price", "rounded to a float64")
 	_, err := codec.EncodeJSON(precise, nil)
 	require.NoError(t, err)
 	_, err = codec.EncodeJSON([]any{json.Number("19.90"), json.Number("123456789012345678901234567890")}, reflect.TypeFor[any]())
@@ -181,27 +191,31 @@ func TestNumberIsRefusedOnlyIfAnInterfaceWouldRoundIt(t *testing.T) {
 
 func TestValueThatItsOwnTypeCannotDecodeCanOnlyBeSent(t *testing.T) {
 	t.Parallel()
-	for path, v := range map[string]any{
-		"":             writesJSON{1},
-		".A":           struct{ A *writesHidden }{&writesHidden{1}},
-		".B":           struct{ B readsText }{},
-		".G":           struct{ G card }{card{"4242"}},
-		".H":           struct{ H secret }{"x"},
-		".I":           struct{ I withDefaults }{withDefaults{context.DeadlineExceeded}},
-		".J":           struct{ J map[prefixed]int }{map[prefixed]int{"abc": 1}},
-		".K":           struct{ K map[any]int }{map[any]int{1: 1}},
-		".Next.Shape":  list{Next: &list{Shape: square{}}},
-		"[0]":          []writesText{1},
-		".C":           struct{ C map[structKey]int }{map[structKey]int{{}: 1}},
-		".D":           struct{ D map[writesText]int }{map[writesText]int{1: 1}},
-		".E":           struct{ E dateOnly }{},
-		".F":           struct{ F parsesDate }{},
-		".hiddenInner": struct{ *hiddenInner }{&hiddenInner{1}},
+	for _, test := range []struct {
+		v            any
+		path, reason string
+	}{
+		{writesJSON{1}, "", "cannot be decoded"},
+		{struct{ A *writesHidden }{&writesHidden{1}}, ".A.cents", "would be lost"},
+		{struct{ B readsText }{}, ".B", "cannot be decoded"},
+		{[]writesText{1}, ".0", "cannot be decoded"},
+		{struct{ C map[structKey]int }{map[structKey]int{{}: 1}}, ".C.k", "cannot be decoded"},
+		{struct{ D map[writesText]int }{map[writesText]int{1: 1}}, ".D.red", "cannot be decoded"},
+		{struct{ E dateOnly }{}, "", "parsing time"},
+		{struct{ F parsesDate }{}, "", "parsing time"},
+		{struct{ G card }{card{"4242"}}, ".G", "changes or omits data"},
+		{withDefaults{context.DeadlineExceeded}, ".Err", "use a concrete type"},
+		{list{Next: &list{Shape: square{}}}, ".Next.Shape", "use a concrete type"},
+		{struct{ *hiddenInner }{&hiddenInner{1}}, ".N", "embedded pointer"},
+		{stamped{Lines: []writesHidden{{1}}}, ".Lines[0].cents", "would be lost"},
+		{inheritsReader{Cents: 1}, ".Cents", "inherits UnmarshalJSON"},
+		{panicsWhenRead(1), "", "panic: not implemented"},
 	} {
-		requireRefused(t, v, reflect.TypeOf(v), path, "decode")
+		v := test.v
+		requireRefused(t, v, reflect.TypeOf(v), test.path, test.reason)
 		for _, readAs := range []reflect.Type{nil, reflect.TypeFor[any]()} {
 			_, err := codec.EncodeJSON(v, readAs)
-			require.NoError(t, err, path)
+			require.NoError(t, err, "%T", v)
 		}
 	}
 }
@@ -213,6 +227,7 @@ func TestValueThatLosesNothingArrives(t *testing.T) {
 		map[string]readsShape{"a": {square{1}}}, struct{ W *writesJSON }{}, writesHidden{}, map[structKey]int(nil),
 		map[float64]int{1.5: 1}, map[any]int{"a": 1}, map[byPointer]int{{1}: 1}, map[namedByPointer]big.Int{1: *big.NewInt(5)},
 		map[string]byPointer{"a": {2}}, map[byPointer]byPointer{{1}: {2}}, optional[int]{Value: 1}, struct{ *hiddenInner }{},
+		withTag(",omitempty", readsText(0)),
 		struct{ hiddenInner }{hiddenInner{1}}, struct{ netip.Addr }{netip.IPv6Loopback()}, struct{ big.Int }{*big.NewInt(5)},
 		struct {
 			N int      `json:",string"`
@@ -240,7 +255,7 @@ func TestDataThatTheUserHasExcludedIsNoLoss(t *testing.T) {
 	}{locker: new(sync.Mutex), cache: []int{}, locate: func() {}, done: make(chan int), Shape: square{1}}
 	locked.spin.Lock()
 	locked.parts[1].mu.Lock()
-	for _, v := range []any{locked, stamped{time.Now()}} {
+	for _, v := range []any{locked, secret("x"), stamped{At: time.Now().In(time.FixedZone("", 3600)), Meta: paid{"o", 1}}} {
 		_, err := codec.EncodeJSON(v, reflect.TypeOf(v))
 		require.NoError(t, err)
 	}

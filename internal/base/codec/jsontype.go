@@ -1,7 +1,6 @@
 package codec
 
 import (
-	"cmp"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,14 +15,15 @@ type jsonType struct {
 	needsInspection bool // an inspection may find something in a value of the type
 
 	hasUnmarshaler        bool
-	isOneWay              bool // the type declares a marshaler or an unmarshaler without its counterpart
+	hasOnlyMarshaler      bool // the type declares a marshaler, but no unmarshaler
+	mayNotDecode          bool
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
-	hasOneWayKeys         bool         // a key may not decode to the same key
 	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
-	// These fields do not describe what a type's own marshaler writes. Like a custom Codec, that method is responsible for its output.
+	// These fields are empty if the type declares both methods, which are then responsible for its data, as a custom Codec is. With
+	// hasOnlyMarshaler, they matter only if the value is decoded into this type, which ignores the marshaler.
 	elem          *jsonType
 	writtenFields []writtenField
 	droppedFields []droppedField
@@ -59,7 +59,8 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 	unmarshaler := firstMethodOf(t, unmarshalers)
 	j := &jsonType{
 		hasUnmarshaler:        unmarshaler != nil,
-		isOneWay:              isOneWay(marshaler, unmarshaler),
+		hasOnlyMarshaler:      marshaler != nil && unmarshaler == nil,
+		mayNotDecode:          mayNotDecode(t, marshaler, unmarshaler),
 		marshalerNeedsAddress: marshaler != nil && !t.Implements(marshaler.iface),
 		mayRoundIntegers:      unmarshaler != nil && !unmarshaler.isText && HoldsInterface(t),
 		bsonType:              bsonTypeIn(t),
@@ -68,7 +69,7 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 	switch kind := t.Kind(); {
 	case kind == reflect.Struct:
 		types.describeFields(j, t, marshaler, unmarshaler)
-	case marshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
+	case marshaler != nil && unmarshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
 	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
 		j.elem = types.describe(t.Elem())
 		if kind == reflect.Map {
@@ -76,7 +77,7 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 		}
 	}
 	j.needsInspection = t.Kind() == reflect.Interface ||
-		j.isOneWay || j.marshalerNeedsAddress || j.mayRoundIntegers || j.hasOneWayKeys || j.keysNeedAddress || len(j.droppedFields) > 0
+		j.mayNotDecode || j.marshalerNeedsAddress || j.mayRoundIntegers || j.keysNeedAddress || len(j.droppedFields) > 0
 	return j
 }
 
@@ -86,14 +87,19 @@ func (types jsonTypes) describeFields(j *jsonType, st reflect.Type, marshaler, u
 	}
 	_, inheritsMarshaler := marshaler.inheritedBy(st)
 	_, inheritsUnmarshaler := unmarshaler.inheritedBy(st)
-	j.isOneWay = j.isOneWay || marshaler != nil && inheritsMarshaler != inheritsUnmarshaler
+	j.hasOnlyMarshaler = marshaler != nil && !inheritsMarshaler && (unmarshaler == nil || inheritsUnmarshaler)
+	j.mayNotDecode = j.mayNotDecode || marshaler != nil && inheritsMarshaler != inheritsUnmarshaler
 
-	m := cmp.Or(marshaler, unmarshaler)
+	m := unmarshaler
+	if inheritsMarshaler {
+		m = marshaler
+	}
 	switch source, isInherited := m.inheritedBy(st); {
 	case isInherited: // the method handles only the embedded field that it comes from
 		j.droppedFields = fieldsBeside(source, st, m)
 		j.writtenFields = []writtenField{{index: source.Index, typ: types.describe(source.Type)}}
-	case marshaler == nil:
+	case marshaler == nil || unmarshaler == nil:
+		j.mayNotDecode = j.mayNotDecode || slices.ContainsFunc(reflect.VisibleFields(st), isUnexportedEmbeddedPointer)
 		j.droppedFields = fieldsWithoutMember(st)
 		for _, f := range layoutOf(st).current {
 			j.writtenFields = append(j.writtenFields, writtenField{f.index, "." + f.name, types.describe(f.typ)})
@@ -117,12 +123,21 @@ func (types jsonTypes) markThoseThatNeedInspection() {
 	}
 }
 
-// isOneWay reports whether a type may be unable to decode its own JSON. A JSON unmarshaler counts as the counterpart of any marshaler.
-func isOneWay(marshaler, unmarshaler *method) bool {
-	if marshaler == nil || unmarshaler == nil {
-		return marshaler != unmarshaler
+// mayNotDecode reports whether a type's methods may not match. A JSON unmarshaler counts as the counterpart of any marshaler. It also counts
+// as that of a plain struct, because such methods are common, and decoding would triple the cost of each commit.
+func mayNotDecode(t reflect.Type, marshaler, unmarshaler *method) bool {
+	switch {
+	case unmarshaler == nil:
+		return marshaler != nil
+	case marshaler == nil:
+		return unmarshaler.isText || t.Kind() != reflect.Struct
 	}
 	return unmarshaler.isText && !marshaler.isText
+}
+
+// isUnexportedEmbeddedPointer reports whether the decoder is unable to set a field, although the encoder writes it.
+func isUnexportedEmbeddedPointer(f reflect.StructField) bool {
+	return isJSONField(f) && !f.IsExported() && f.Type.Kind() == reflect.Pointer
 }
 
 // describeKeys considers only the text methods, because encoding/json calls no others for a key. It does not marshal a string with them.
@@ -131,11 +146,11 @@ func (j *jsonType) describeKeys(key reflect.Type) {
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
 	switch kind := key.Kind(); {
 	case kind == reflect.String:
-		j.hasOneWayKeys = hasUnmarshaler
+		j.mayNotDecode = j.mayNotDecode || hasUnmarshaler
 	case marshaler != nil && hasUnmarshaler:
 		j.keysNeedAddress = !key.Implements(marshaler.iface)
 	default:
-		j.hasOneWayKeys = marshaler != nil || hasUnmarshaler || kind < reflect.Int || kind > reflect.Uintptr
+		j.mayNotDecode = j.mayNotDecode || marshaler != nil || hasUnmarshaler || kind < reflect.Int || kind > reflect.Uintptr
 	}
 }
 

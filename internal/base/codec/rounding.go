@@ -1,27 +1,13 @@
 package codec
 
 import (
-	"cmp"
 	"encoding/json"
 	"maps"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 )
-
-// checkOwnUnmarshalersKeepIntegers checks text, the JSON of v, for types whose unmarshalers bypass DecodeJSON. readAs may be nil.
-func checkOwnUnmarshalersKeepIntegers(v any, text []byte, readAs reflect.Type) error {
-	return CheckIntegersAreKept(v, text, func() any {
-		defer func() { _ = recover() }() // a type that is only sent need not be decodable
-		decoded := reflect.New(cmp.Or(readAs, reflect.TypeOf(v))).Interface()
-		if DecodeJSON(MarkIntegers(text, v), decoded) != nil {
-			return nil
-		}
-		return decoded
-	})
-}
 
 // CheckIntegersAreKept returns an *EncodeError if a decoder rounds a big integer in v to a float64, as encoding/json does for an int64 in
 // an interface. The error omits the integer, which may be secret. An integer that is omitted or converted in another way is not reported.
