@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,13 +35,18 @@ func nonDefaultFields(t *testing.T, snapshot string) map[string]string {
 func canonicalText(t *testing.T, text json.RawMessage) string {
 	t.Helper()
 	if text[0] != '"' {
-		return string(text)
+		return escapeLineSeparators(string(text))
 	}
 	var s string
 	require.NoError(t, json.Unmarshal(text, &s))
 	out, err := json.Marshal(s)
 	require.NoError(t, err)
 	return string(out)
+}
+
+// escapeLineSeparators escapes U+2028 and U+2029, as Go's encoder does even within a json.RawMessage. Python does not.
+func escapeLineSeparators(text string) string {
+	return strings.NewReplacer("\u2028", `\u2028`, "\u2029", `\u2029`).Replace(text)
 }
 
 // requireSameSnapshot checks that two snapshots are exactly equal, except for the ignored fields.

@@ -12,7 +12,7 @@ func TestExecutionRoundTripPreservesRawJSON(t *testing.T) {
 	full, _ := newFullCommit("full")
 	snapshot := encodeSnapshot(t, full)
 	require.Equal(t, snapshot, encodeSnapshot(t, decodeSnapshot(t, snapshot)))
-	require.Contains(t, snapshot, `"context":`+string(full.Context))
+	require.Contains(t, escapeLineSeparators(snapshot), `"context":`+escapeLineSeparators(string(full.Context)))
 
 	bare := `{"id":"b","definition_id":"D","status":"PENDING","version":0,"error":null,"parent_id":null,"active_path":null,"outcome":null,"created_at":1e+16}`
 	requireSameSnapshot(t, bare, encodeSnapshot(t, decodeSnapshot(t, bare)), "root_path")
