@@ -123,8 +123,8 @@ func (types jsonTypes) markThoseThatNeedInspection() {
 	}
 }
 
-// mayNotDecode reports whether a type's methods may not match. A JSON unmarshaler counts as the counterpart of any marshaler. It also counts
-// as that of a plain struct, because such methods are common, and decoding would triple the cost of each commit.
+// mayNotDecode reports whether a type's methods may not match. A JSON unmarshaler counts as the counterpart of any marshaler. It also
+// counts as that of a plain struct, because such methods are common, and decoding would triple the cost of each commit.
 func mayNotDecode(t reflect.Type, marshaler, unmarshaler *method) bool {
 	switch {
 	case unmarshaler == nil:
