@@ -128,6 +128,7 @@ func TestValueArrivesWholeOrIsRefused(t *testing.T) {
 	midnight := time.Date(2027, time.March, 1, 0, 0, 0, 123456789, time.FixedZone("", 3600))
 	huge, _ := new(big.Int).SetString("123456789012345678901234567890", 10)
 	objectID := bson.NewObjectID()
+	nullableID := googleuuid.NullUUID{UUID: googleuuid.MustParse(id), Valid: true}
 	list, _ := structpb.NewStruct(map[string]any{"cents": 4200})
 
 	checkAllPaths(t, map[string]valueCase{
@@ -181,7 +182,7 @@ func TestValueArrivesWholeOrIsRefused(t *testing.T) {
 		"decimal":                    arrives(map[string]decimal.Decimal{"a": decimal.RequireFromString("12345678901234567890.12")}),
 		"decimal.NullDecimal":        arrives(decimal.NewNullDecimal(decimal.RequireFromString("42.01"))),
 		"UUID of the library":        arrives(uuid.MustParse(id)),
-		"UUID of Google":             arrives(map[googleuuid.UUID]googleuuid.NullUUID{googleuuid.MustParse(id): {UUID: googleuuid.Max, Valid: true}}),
+		"UUID of Google":             arrives(map[googleuuid.UUID]googleuuid.NullUUID{googleuuid.Max: nullableID}),
 		"UUID of gofrs":              arrives(gofrsuuid.FromStringOrNil(id)),
 		"sql.NullString":             arrives(sql.NullString{String: "a", Valid: true}),
 		"sql.NullTime":               arrives(sql.NullTime{Time: midnight, Valid: true}),
