@@ -1,7 +1,6 @@
 package codec
 
 import (
-	"encoding/json"
 	jsonv2 "encoding/json/v2"
 	"fmt"
 	"reflect"
@@ -194,9 +193,6 @@ func (in *inspection) visitHeldValue(v reflect.Value, at place) bool {
 	if t.bsonType != nil && !isNilOrEmpty(v) {
 		return in.lose("holds a %v in an interface, so it would be decoded as another type, which matches nothing in MongoDB; "+
 			"use a field of that type in place of the interface", t.bsonType)
-	}
-	if in.isReadBack && !at.hasOwnReader && v.Type() == reflect.TypeFor[json.Number]() && isRoundedInInterface(v.String()) {
-		return in.lose("holds a json.Number in an interface, so it would be rounded to a float64; use a string or a field of that type")
 	}
 	at.isInInterface = true
 	return in.visit(v, t, at)

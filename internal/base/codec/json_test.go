@@ -177,18 +177,6 @@ func TestDriversTypeIsRefusedOnlyIfItIsDecodedIntoAnInterface(t *testing.T) {
 	}
 }
 
-func TestNumberIsRefusedOnlyIfAnInterfaceWouldRoundIt(t *testing.T) {
-	t.Parallel()
-	precise := map[string]any{"price": json.Number("12345678901234567.89")}
-	requireRefused(t, precise, reflect.TypeOf(precise), ".price", "rounded to a float64")
-	requireRefused(t, precise, reflect.TypeFor[any](), ".price", "rounded to a float64")
-	requireRefused(t, []any{[]bson.M{precise}}, reflect.TypeFor[any](), "[0][0].price", "rounded to a float64")
-	_, err := codec.EncodeJSON(precise, nil)
-	require.NoError(t, err)
-	_, err = codec.EncodeJSON([]any{json.Number("19.90"), json.Number("123456789012345678901234567890")}, reflect.TypeFor[any]())
-	require.NoError(t, err)
-}
-
 func TestValueThatItsOwnTypeCannotDecodeCanOnlyBeSent(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strconv"
 )
 
 // decodeAs decodes text, the JSON of v, into a new value of type t, and returns a pointer to that value.
@@ -45,10 +44,4 @@ func pointerMarshalerLosesData(v reflect.Value) bool {
 	before, _ := json.Marshal(v.Interface())
 	after, _ := json.Marshal(reflect.ValueOf(decoded).Elem().Interface())
 	return !reflect.DeepEqual(parseTree(before), parseTree(after))
-}
-
-// isRoundedInInterface reports whether DecodeJSON changes the value of a number that it decodes into an interface.
-func isRoundedInInterface(literal string) bool {
-	f, err := strconv.ParseFloat(literal, 64)
-	return literal != "" && !isBigInteger(literal) && (err != nil || !equalNumbers(literal, strconv.FormatFloat(f, 'g', -1, 64)))
 }
