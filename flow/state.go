@@ -232,7 +232,8 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 	mayBeAwaited := number > a.initial.LastSignal || slices.ContainsFunc(a.initial.Requests, isOpen)
 	if mayBeAwaited {
 		var err error
-		if q.Reply, err = a.encodeUntyped("reply", reply, maxStateOrReplyBytes); err != nil {
+		q.Reply, err = a.encodeUntyped("reply", reply, maxStateOrReplyBytes)
+		if err != nil {
 			q.Failure = runformat.ReplyInvalid
 			q.Error = shorten(toStorableText(err.Error()), maxDecodeErrorBytes)
 		}

@@ -20,10 +20,12 @@ func (m *monitor) parseExecutionFilter(query url.Values) (f executionFilter, err
 	f.Definition = unescapeFilterValue(query.Get("definition"))
 	f.Parent = unescapeFilterValue(query.Get("parent"))
 	f.Prefix = unescapeFilterValue(query.Get("prefix"))
-	if f.Statuses, err = parseStatuses(query); err != nil {
+	f.Statuses, err = parseStatuses(query)
+	if err != nil {
 		return f, err
 	}
-	if f.Labels, err = parseLabels(query); err != nil {
+	f.Labels, err = parseLabels(query)
+	if err != nil {
 		return f, err
 	}
 	if len(f.Statuses)+len(f.Labels) > maxFilterValues {

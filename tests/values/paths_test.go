@@ -166,6 +166,7 @@ func (p trip[T, R]) forward(t *testing.T) (got R, err error) {
 }
 
 // awaitEnd waits until the run with the test's name is done, or returns the error that has blocked it. The run must not fail.
+// It polls, because the engine has no notification for a blocked run.
 func (f *fixture) awaitEnd(t *testing.T) (blocked error) {
 	for deadline := time.Now().Add(mongotest.Timeout); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		status, err := f.engine.State(t.Context(), t.Name(), nil)
