@@ -144,6 +144,13 @@ func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 }
 
 func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
+	if t.key != nil {
+		for key := range m.Seq() {
+			if !in.visitFields(key, t.key, at) {
+				return false
+			}
+		}
+	}
 	if !t.elem.needsInspection {
 		return true
 	}

@@ -125,6 +125,10 @@ func requireRefused(t *testing.T, v any, readAs reflect.Type, path, reason strin
 func TestValueThatLosesDataIsRefused(t *testing.T) {
 	t.Parallel()
 	type Outer struct{ time.Time }
+	type endpoint struct {
+		netip.Addr
+		Port int
+	}
 	for _, test := range []struct {
 		v            any
 		path, reason string
@@ -145,6 +149,7 @@ func TestValueThatLosesDataIsRefused(t *testing.T) {
 			*Inner
 			square `json:"N"`
 		}{Inner: &Inner{1}}, ".Inner.N", "give each its own json tag"},
+		{map[endpoint]int{{netip.IPv6Loopback(), 80}: 1}, ".Port", "inherits AppendText"},
 		{[]any{bson.A{&bson.Decimal128{}}}, "[0][0]", "holds a bson.Decimal128"},
 		{map[string]any{"a": invalidUTF8}, "", `at "a": invalid UTF-8`},
 		{[]struct{ A, B float64 }{{}, {B: math.Inf(1)}}, "", `at "1.B": json: unsupported value: +Inf`},
@@ -197,6 +202,7 @@ func TestValueThatItsOwnTypeCannotDecodeCanOnlyBeSent(t *testing.T) {
 		{struct{ *hiddenInner }{&hiddenInner{1}}, ".N", "embedded pointer"},
 		{stamped{Lines: []writesHidden{{1}}}, ".Lines[0].cents", "would be lost"},
 		{inheritsReader{Cents: 1}, ".Cents", "inherits UnmarshalJSON"},
+		{struct{ *time.Time }{new(time.Now())}, "", "panic"},
 		{panicsWhenRead(1), "", "panic: not implemented"},
 	} {
 		v := test.v

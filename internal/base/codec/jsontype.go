@@ -24,6 +24,7 @@ type jsonType struct {
 
 	// These fields are empty if the type declares both methods, which are then responsible for its data, as a custom Codec is. With
 	// hasOnlyMarshaler, they matter only if the value is decoded into this type, which ignores the marshaler.
+	key           *jsonType // set if the keys inherit their marshaler, and so can lose fields
 	elem          *jsonType
 	writtenFields []writtenField
 	droppedFields []droppedField
@@ -74,9 +75,10 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 		j.elem = types.describe(t.Elem())
 		if kind == reflect.Map {
 			j.describeKeys(t.Key())
+			j.key = describeKeyIfItInherits(t.Key())
 		}
 	}
-	j.needsInspection = t.Kind() == reflect.Interface ||
+	j.needsInspection = t.Kind() == reflect.Interface || j.key != nil ||
 		j.mayNotDecode || j.marshalerNeedsAddress || j.mayRoundIntegers || j.keysNeedAddress || len(j.droppedFields) > 0
 	return j
 }
@@ -96,6 +98,7 @@ func (types jsonTypes) describeFields(j *jsonType, st reflect.Type, marshaler, u
 	}
 	switch source, isInherited := m.inheritedBy(st); {
 	case isInherited: // the method handles only the embedded field that it comes from
+		j.mayNotDecode = j.mayNotDecode || source.Type.Kind() == reflect.Pointer // the decoder calls the method on a nil pointer
 		j.droppedFields = fieldsBeside(source, st, m)
 		j.writtenFields = []writtenField{{index: source.Index, typ: types.describe(source.Type)}}
 	case marshaler == nil || unmarshaler == nil:
@@ -142,7 +145,7 @@ func isUnexportedEmbeddedPointer(f reflect.StructField) bool {
 
 // describeKeys considers only the text methods, because encoding/json calls no others for a key. It does not marshal a string with them.
 func (j *jsonType) describeKeys(key reflect.Type) {
-	marshaler := firstMethodOf(key, []*method{appendText, marshalText})
+	marshaler := firstMethodOf(key, textMarshalers)
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
 	switch kind := key.Kind(); {
 	case kind == reflect.String:
@@ -152,6 +155,18 @@ func (j *jsonType) describeKeys(key reflect.Type) {
 	default:
 		j.mayNotDecode = j.mayNotDecode || marshaler != nil || hasUnmarshaler || kind < reflect.Int || kind > reflect.Uintptr
 	}
+}
+
+func describeKeyIfItInherits(key reflect.Type) *jsonType {
+	if key.Kind() != reflect.Struct {
+		return nil
+	}
+	m := firstMethodOf(key, textMarshalers)
+	source, isInherited := m.inheritedBy(key)
+	if !isInherited {
+		return nil
+	}
+	return &jsonType{droppedFields: fieldsBeside(source, key, m)}
 }
 
 // bsonTypeIn returns the type of either version of the driver, such as ObjectID, that t is or holds in pointers, slices and maps.

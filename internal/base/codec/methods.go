@@ -42,8 +42,9 @@ var (
 	unmarshalText     = &method{"UnmarshalText", findUnmarshalText, reflect.TypeFor[encoding.TextUnmarshaler](), true}
 
 	// encoding/json calls the first of these methods that a type has.
-	marshalers   = []*method{marshalJSONTo, marshalJSON, appendText, marshalText}
-	unmarshalers = []*method{unmarshalJSONFrom, unmarshalJSON, unmarshalText}
+	marshalers     = []*method{marshalJSONTo, marshalJSON, appendText, marshalText}
+	unmarshalers   = []*method{unmarshalJSONFrom, unmarshalJSON, unmarshalText}
+	textMarshalers = []*method{appendText, marshalText} // for a map key
 )
 
 // firstMethodOf returns the first of the methods that *t has, or nil. Pointers and interfaces have none.
