@@ -440,6 +440,7 @@ func openQueue(root admin.FlowSupport, name string) (*queue, error) {
 	return q, nil
 }
 
+// queueNamed returns the same queue to all callers, even concurrent ones, because they must share its parentWakes.
 func (e *Engine) queueNamed(name string) (*queue, error) {
 	if name == e.name {
 		return e.queue, nil
@@ -448,10 +449,11 @@ func (e *Engine) queueNamed(name string) (*queue, error) {
 		return q.(*queue), nil
 	}
 	q, err := openQueue(e.userStore, name)
-	if err == nil {
-		e.otherQueues.Store(name, q)
+	if err != nil {
+		return nil, err
 	}
-	return q, err
+	shared, _ := e.otherQueues.LoadOrStore(name, q)
+	return shared.(*queue), nil
 }
 
 // update changes a run as mongostore.Store.Update does. If the run seems to be absent or to have ended, update confirms that.
