@@ -19,6 +19,7 @@ type inspection struct {
 	needsPointerMethods bool     // a value that is not addressable has a marshaler with a pointer receiver
 	mayNotDecode        bool     // only decoding the value can show whether its own type reads its JSON
 	mayRoundIntegers    bool     // a type decodes interfaces in its own unmarshaler
+	keysMayCollide      bool     // different keys of a map may have the same text, so that decoding would drop an entry
 }
 
 // place describes where in the whole value a part is.
@@ -84,6 +85,7 @@ func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
 	in.needsPointerMethods = in.needsPointerMethods || lacksAddress || t.keysNeedAddress
 	in.mayRoundIntegers = in.mayRoundIntegers || t.mayRoundIntegers
 	in.mayNotDecode = in.mayNotDecode || t.mayNotDecode
+	in.keysMayCollide = in.keysMayCollide || t.keysMayCollide
 	isDecodedByDefault := in.isReadBack && !at.isInInterface && !at.hasOwnReader
 	if t.hasOnlyMarshaler && !isDecodedByDefault {
 		return true

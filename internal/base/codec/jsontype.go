@@ -20,6 +20,7 @@ type jsonType struct {
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
 	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
+	keysMayCollide        bool         // different keys may have the same text
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
 	// These fields are empty if the type declares both methods, which are then responsible for its data, as a custom Codec is. With
@@ -78,7 +79,7 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 			j.key = describeKeyIfItInherits(t.Key())
 		}
 	}
-	j.needsInspection = t.Kind() == reflect.Interface || j.key != nil ||
+	j.needsInspection = t.Kind() == reflect.Interface || j.key != nil || j.keysMayCollide ||
 		j.mayNotDecode || j.marshalerNeedsAddress || j.mayRoundIntegers || j.keysNeedAddress || len(j.droppedFields) > 0
 	return j
 }
@@ -147,6 +148,7 @@ func isUnexportedEmbeddedPointer(f reflect.StructField) bool {
 func (j *jsonType) describeKeys(key reflect.Type) {
 	marshaler := firstMethodOf(key, textMarshalers)
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
+	j.keysMayCollide = key.Kind() == reflect.Interface || key.Kind() != reflect.String && marshaler != nil
 	switch kind := key.Kind(); {
 	case kind == reflect.String:
 		j.mayNotDecode = j.mayNotDecode || hasUnmarshaler
