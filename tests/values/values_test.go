@@ -135,6 +135,7 @@ func TestValueArrivesWholeOrIsRefused(t *testing.T) {
 		"only unexported fields":           refused(money{4200}, ".cents"),
 		"defined as time.Time":             refused(date(midnight), ".wall"),
 		"time.Location":                    refused(time.FixedZone("CET", 3600), ".name"),
+		"two map keys with the same text":  refused(map[time.Time]int{midnight: 1, midnight.In(time.FixedZone("WAT", 3600)): 2}, ""),
 		"atomic.Int64":                     refused(newCounter(), ".v"),
 		"logger":                           refused(slog.Default(), ".handler"),
 		"URL with a password":              refused(url.URL{Host: "a", User: url.UserPassword("a", "b")}, ".User.username"),

@@ -16,6 +16,17 @@ type droppedField struct {
 	reason string
 }
 
+// firstSetField returns the first of the fields that holds data in the struct v, or nil.
+func firstSetField(v reflect.Value, fields []droppedField) *droppedField {
+	for i := range fields {
+		value, err := v.FieldByIndexErr(fields[i].index)
+		if err == nil && holdsData(value) {
+			return &fields[i]
+		}
+	}
+	return nil
+}
+
 // fieldsWithoutMember returns the fields of a struct that encoding/json neither writes nor reads.
 func fieldsWithoutMember(st reflect.Type) (dropped []droppedField) {
 	members := layoutOf(st).current

@@ -19,7 +19,6 @@ type inspection struct {
 	needsPointerMethods bool     // a value that is not addressable has a marshaler with a pointer receiver
 	mayNotDecode        bool     // only decoding the value can show whether its own type reads its JSON
 	mayRoundIntegers    bool     // a type decodes interfaces in its own unmarshaler
-	keysMayCollide      bool     // different keys of a map may have the same text, so that decoding would drop an entry
 }
 
 // place describes where in the whole value a part is.
@@ -85,7 +84,6 @@ func (in *inspection) visit(v reflect.Value, t *jsonType, at place) bool {
 	in.needsPointerMethods = in.needsPointerMethods || lacksAddress || t.keysNeedAddress
 	in.mayRoundIntegers = in.mayRoundIntegers || t.mayRoundIntegers
 	in.mayNotDecode = in.mayNotDecode || t.mayNotDecode
-	in.keysMayCollide = in.keysMayCollide || t.keysMayCollide
 	isDecodedByDefault := in.isReadBack && !at.isInInterface && !at.hasOwnReader
 	if t.hasOnlyMarshaler && !isDecodedByDefault {
 		return true
@@ -129,12 +127,10 @@ func (in *inspection) visitContents(v reflect.Value, t *jsonType, at place) bool
 }
 
 func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
-	for _, f := range t.droppedFields {
-		value, err := v.FieldByIndexErr(f.index)
-		if err == nil && holdsData(value) {
-			in.lose("%s", f.reason)
-			return in.addStep(f.step)
-		}
+	dropped := firstSetField(v, t.droppedFields)
+	if dropped != nil {
+		in.lose("%s", dropped.reason)
+		return in.addStep(dropped.step)
 	}
 	for _, f := range t.writtenFields {
 		value, err := v.FieldByIndexErr(f.index)
@@ -146,11 +142,11 @@ func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 }
 
 func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
-	if t.key != nil {
-		for key := range m.Seq() {
-			if !in.visitFields(key, t.key, at) {
-				return false
-			}
+	if t.keysMayLoseData {
+		step, reason := findLossInKeys(m)
+		if reason != "" {
+			in.lose("%s", reason)
+			return in.addStep(step)
 		}
 	}
 	if !t.elem.needsInspection {

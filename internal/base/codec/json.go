@@ -50,14 +50,10 @@ func marshalKeyAsVersion1[T any](enc *jsontext.Encoder, v T) error {
 // be able to decode it.
 func EncodeJSON(v any, readAs reflect.Type) ([]byte, error) {
 	found := inspect(v, readAs)
-	opts := found.options()
-	if found.keysMayCollide {
-		opts = jsonv2.JoinOptions(opts, jsontext.AllowDuplicateNames(false))
-	}
-	text, err := jsonv2.Marshal(v, opts)
+	text, err := jsonv2.Marshal(v, found.options())
 	switch {
 	case err != nil:
-		return nil, &EncodeError{Reason: "cannot be encoded" + locateFailure(v, opts) + ": " + explainFailure(err), Cause: err}
+		return nil, &EncodeError{Reason: "cannot be encoded" + locateFailure(v, found.options()) + ": " + err.Error(), Cause: err}
 	case found.loss != nil:
 		return nil, found.lossWithPath()
 	case found.mayNotDecode && readAs != nil:
@@ -70,14 +66,6 @@ func EncodeJSON(v any, readAs reflect.Type) ([]byte, error) {
 		})
 	}
 	return text, err
-}
-
-// explainFailure compares texts, because the errors of version 1 do not wrap jsontext.ErrDuplicateName.
-func explainFailure(err error) string {
-	if err.Error() == jsontext.ErrDuplicateName.Error() {
-		return "two keys have the same text, so one entry would be lost; use strings as keys"
-	}
-	return err.Error()
 }
 
 // locateFailure encodes v again to find the part at which the encoder fails, because the errors of version 1 do not say. The result is

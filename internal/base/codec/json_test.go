@@ -125,10 +125,6 @@ func requireRefused(t *testing.T, v any, readAs reflect.Type, path, reason strin
 func TestValueThatLosesDataIsRefused(t *testing.T) {
 	t.Parallel()
 	type Outer struct{ time.Time }
-	type endpoint struct {
-		netip.Addr
-		Port int
-	}
 	for _, test := range []struct {
 		v            any
 		path, reason string
@@ -149,7 +145,6 @@ func TestValueThatLosesDataIsRefused(t *testing.T) {
 			*Inner
 			square `json:"N"`
 		}{Inner: &Inner{1}}, ".Inner.N", "give each its own json tag"},
-		{map[endpoint]int{{netip.IPv6Loopback(), 80}: 1}, ".Port", "inherits AppendText"},
 		{[]any{bson.A{&bson.Decimal128{}}}, "[0][0]", "holds a bson.Decimal128"},
 		{map[string]any{"a": invalidUTF8}, "", `at "a": invalid UTF-8`},
 		{[]struct{ A, B float64 }{{}, {B: math.Inf(1)}}, "", `at "1.B": json: unsupported value: +Inf`},
@@ -164,30 +159,6 @@ func TestValueThatLosesDataIsRefused(t *testing.T) {
 		requireRefused(t, test.v, nil, test.path, test.reason)
 		requireRefused(t, test.v, reflect.TypeOf(test.v), test.path, test.reason)
 	}
-}
-
-func TestMapKeysWithTheSameTextAreRefused(t *testing.T) {
-	t.Parallel()
-	day := time.Date(2027, 3, 1, 0, 0, 0, 0, time.FixedZone("CET", 3600))
-	sameDay := day.In(time.FixedZone("WAT", 3600))
-	for _, test := range []struct {
-		v      any
-		reason string
-	}{
-		{map[any]int{1: 1, "1": 2}, "cannot be encoded: two keys have the same text"},
-		{struct{ Sales map[time.Time]int }{map[time.Time]int{day: 1, sameDay: 2}}, `at "Sales": two keys`},
-		{[]any{map[writesText]int{1: 1, 2: 2}}, `at "0": two keys`},
-		{[]any{*big.NewInt(1), map[structKey]int{{1}: 1, {2}: 2}}, `at "1": two keys`},
-	} {
-		requireRefused(t, test.v, nil, "", test.reason)
-		requireRefused(t, test.v, reflect.TypeOf(test.v), "", test.reason)
-		_, err := codec.EncodeJSONUnchecked(test.v)
-		require.NoError(t, err)
-	}
-	distinct := map[time.Time]int{day: 1, day.UTC(): 2}
-	text, err := codec.EncodeJSON(distinct, reflect.TypeOf(distinct))
-	require.NoError(t, err)
-	require.JSONEq(t, `{"2027-03-01T00:00:00+01:00":1,"2027-02-28T23:00:00Z":2}`, string(text))
 }
 
 func filledSyncMap() *sync.Map {

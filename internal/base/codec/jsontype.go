@@ -19,16 +19,17 @@ type jsonType struct {
 	mayNotDecode          bool
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
-	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
-	keysMayCollide        bool         // different keys may have the same text
+	keysNeedAddress       bool // the keys have a MarshalText with a pointer receiver
+	keysMayLoseData       bool
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
 	// These fields are empty if the type declares both methods, which are then responsible for its data, as a custom Codec is. With
 	// hasOnlyMarshaler, they matter only if the value is decoded into this type, which ignores the marshaler.
-	key           *jsonType // set if the keys inherit their marshaler, and so can lose fields
 	elem          *jsonType
 	writtenFields []writtenField
 	droppedFields []droppedField
+
+	fieldsDroppedFromKey []droppedField // matters only where a value of the type is a map's key
 }
 
 type writtenField struct {
@@ -71,15 +72,15 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 	switch kind := t.Kind(); {
 	case kind == reflect.Struct:
 		types.describeFields(j, t, marshaler, unmarshaler)
+		j.fieldsDroppedFromKey = fieldsDroppedFromKey(t)
 	case marshaler != nil && unmarshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
 	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
 		j.elem = types.describe(t.Elem())
 		if kind == reflect.Map {
 			j.describeKeys(t.Key())
-			j.key = describeKeyIfItInherits(t.Key())
 		}
 	}
-	j.needsInspection = t.Kind() == reflect.Interface || j.key != nil || j.keysMayCollide ||
+	j.needsInspection = t.Kind() == reflect.Interface || j.keysMayLoseData ||
 		j.mayNotDecode || j.marshalerNeedsAddress || j.mayRoundIntegers || j.keysNeedAddress || len(j.droppedFields) > 0
 	return j
 }
@@ -148,7 +149,11 @@ func isUnexportedEmbeddedPointer(f reflect.StructField) bool {
 func (j *jsonType) describeKeys(key reflect.Type) {
 	marshaler := firstMethodOf(key, textMarshalers)
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
-	j.keysMayCollide = key.Kind() == reflect.Interface || key.Kind() != reflect.String && marshaler != nil
+	j.keysMayLoseData = keysMayLoseData(key)
+	if key.Kind() == reflect.Struct {
+		_, isInherited := unmarshalText.inheritedBy(key) // the decoder may call the method on a nil pointer
+		j.mayNotDecode = j.mayNotDecode || isInherited
+	}
 	switch kind := key.Kind(); {
 	case kind == reflect.String:
 		j.mayNotDecode = j.mayNotDecode || hasUnmarshaler
@@ -157,18 +162,6 @@ func (j *jsonType) describeKeys(key reflect.Type) {
 	default:
 		j.mayNotDecode = j.mayNotDecode || marshaler != nil || hasUnmarshaler || kind < reflect.Int || kind > reflect.Uintptr
 	}
-}
-
-func describeKeyIfItInherits(key reflect.Type) *jsonType {
-	if key.Kind() != reflect.Struct {
-		return nil
-	}
-	m := firstMethodOf(key, textMarshalers)
-	source, isInherited := m.inheritedBy(key)
-	if !isInherited {
-		return nil
-	}
-	return &jsonType{droppedFields: fieldsBeside(source, key, m)}
 }
 
 // bsonTypeIn returns the type of either version of the driver, such as ObjectID, that t is or holds in pointers, slices and maps.

@@ -25,7 +25,7 @@ func checkDecodes(t reflect.Type, text []byte, v any) error {
 		return nil
 	}
 	problem := &EncodeError{Cause: err, Reason: fmt.Sprintf("cannot be decoded into %v again: %v; "+
-		"use a concrete type in place of an interface, and give a type's marshaler or unmarshaler its counterpart", t, err)}
+		"add the counterpart of a marshaler or unmarshaler, use a concrete type in place of an interface, or name an embedded pointer", t, err)}
 	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Field != "" {
 		problem.Path = "." + typeErr.Field
 	}

@@ -47,6 +47,7 @@ func newRegistry() *bson.Registry {
 	numbers := reflect.TypeFor[json.Number]()
 	r.RegisterKindEncoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
 	r.RegisterKindDecoder(reflect.Struct, structCodec{defaultCodec(r, structs)})
+	r.RegisterKindEncoder(reflect.Map, mapEncoder{defaultCodec(r, reflect.TypeFor[map[struct{}]struct{}]())})
 	number := numberCodec{defaultCodec(r, numbers)}
 	r.RegisterTypeEncoder(numbers, number)
 	r.RegisterTypeDecoder(numbers, number)

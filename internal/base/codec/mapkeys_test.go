@@ -1,0 +1,116 @@
+package codec_test
+
+import (
+	"encoding/json"
+	"errors"
+	"math/big"
+	"net/netip"
+	"reflect"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/execstore/mongostore/internal/base/codec"
+)
+
+type endpoint struct {
+	netip.Addr
+	Port int
+}
+
+var firstOfMarch = time.Date(2027, 3, 1, 0, 0, 0, 0, time.FixedZone("CET", 3600))
+
+func TestMapKeysThatLoseDataAreRefused(t *testing.T) {
+	t.Parallel()
+	type nested struct{ endpoint }
+	web := endpoint{netip.IPv6Loopback(), 80}
+	for _, test := range []struct {
+		m            any
+		path, reason string
+	}{
+		{map[time.Time]int{firstOfMarch: 1, firstOfMarch.In(time.FixedZone("WAT", 3600)): 2}, "", `text "2027-03-01T00:00:00+01:00"`},
+		{map[any]int{1: 1, "1": 2}, "", `two keys with the text "1"`},
+		{map[writesText]int{1: 1, 2: 2}, "", `text "red"`},
+		{map[*big.Int]int{big.NewInt(1): 1, big.NewInt(1): 2}, "", `text "1"`},
+		{map[endpoint]int{web: 1}, ".Port", "inherits AppendText"},
+		{map[nested]int{{web}: 1}, ".endpoint.Port", "inherits AppendText"},
+		{map[*endpoint]int{&web: 1}, ".Port", "inherits AppendText"},
+		{map[any]int{web: 1}, ".Port", "inherits AppendText"},
+	} {
+		v := map[string]any{"m": test.m}
+		requireRefused(t, test.m, reflect.TypeOf(test.m), test.path, test.reason)
+		requireRefused(t, v, nil, ".m"+test.path, test.reason)
+		_, err := codec.EncodeJSONUnchecked(v)
+		require.NoError(t, err)
+
+		_, inputErr := codec.EncodeInput(v)
+		_, documentErr := codec.EncodeDocument(v)
+		for _, err := range []error{inputErr, documentErr} {
+			encodeErr, ok := errors.AsType[*codec.EncodeError](err)
+			require.True(t, ok, "%T: %v", test.m, err)
+			require.Equal(t, ".m", encodeErr.Path)
+			require.Contains(t, encodeErr.Reason, test.path)
+			require.Contains(t, encodeErr.Reason, test.reason)
+		}
+	}
+}
+
+func TestMapKeyThatCannotBeDecodedIsRefused(t *testing.T) {
+	t.Parallel()
+	m := map[struct{ *time.Time }]int{{&firstOfMarch}: 1}
+	requireRefused(t, m, reflect.TypeOf(m), "", "embedded pointer")
+}
+
+type bsonKey struct{ endpoint }
+
+func (k bsonKey) MarshalKey() (string, error) { return strconv.Itoa(k.Port), nil }
+
+func TestMapKeyWithItsOwnBSONFormArrives(t *testing.T) {
+	t.Parallel()
+	doc, err := codec.EncodeDocument(map[bsonKey]string{{endpoint{Port: 80}}: "web"})
+	require.NoError(t, err)
+	require.Equal(t, `{"80": "web"}`, doc.String())
+}
+
+func TestDistinctMapKeysArrive(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		m    any
+		want string
+	}{
+		{map[namedByPointer]int{1: 1, 2: 2}, `{"1":1,"2":2}`},
+		{map[byPointer]int{{1}: 1, {2}: 2}, `{"x":1,"xx":2}`},
+		{map[any]int{time.March: 1, "March": 2}, `{"3":1,"March":2}`},
+	} {
+		text, err := codec.EncodeJSON(test.m, nil)
+		require.NoError(t, err)
+		require.JSONEq(t, test.want, string(text))
+	}
+}
+
+func TestValueWithMapsArrivesAsJSONAndAsBSON(t *testing.T) {
+	t.Parallel()
+	type sales struct {
+		Body   json.RawMessage
+		ByDay  map[time.Time]int
+		ByHost map[endpoint]int
+	}
+	v := sales{
+		Body:   []byte(`{"a":1,"a":2}`), // not a map, so it keeps both members
+		ByDay:  map[time.Time]int{firstOfMarch: 1, firstOfMarch.UTC(): 2},
+		ByHost: map[endpoint]int{{Addr: netip.IPv6Loopback()}: 3},
+	}
+	text, err := codec.EncodeJSON(v, reflect.TypeOf(v))
+	require.NoError(t, err)
+	const want = `{"Body":{"a":1,"a":2},"ByDay":{"2027-02-28T23:00:00Z":2,"2027-03-01T00:00:00+01:00":1},"ByHost":{"::1":3}}`
+	require.Equal(t, want, string(text))
+
+	doc, err := codec.EncodeInput(v)
+	require.NoError(t, err)
+	var decoded sales
+	require.NoError(t, codec.DecodeDocument(doc, &decoded))
+	require.Len(t, decoded.ByDay, 2)
+	require.Equal(t, v.ByHost, decoded.ByHost)
+}
