@@ -58,7 +58,7 @@ func fieldsWithoutMember(st reflect.Type) (dropped []droppedField) {
 
 // fieldsBeside returns the fields that st drops because it inherits the method m from the embedded field source.
 func fieldsBeside(source reflect.StructField, st reflect.Type, m *method) (dropped []droppedField) {
-	reason := fmt.Sprintf("is set, but JSON would drop it, because %v inherits %s from the embedded %v; give the embedded field a name",
+	reason := fmt.Sprintf("is set, but would be lost, because %v inherits %s from the embedded %v; give the embedded field a name",
 		st, m.name, source.Type)
 	for f := range st.Fields() {
 		if f.Name != source.Name && isDataField(st, f) {

@@ -142,12 +142,8 @@ func (in *inspection) visitFields(v reflect.Value, t *jsonType, at place) bool {
 }
 
 func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool {
-	if t.keysMayLoseData {
-		step, reason := findLossInKeys(m)
-		if reason != "" {
-			in.lose("%s", reason)
-			return in.addStep(step)
-		}
+	if t.keysMayLoseData && !in.visitKeys(m) {
+		return false
 	}
 	if !t.elem.needsInspection {
 		return true
@@ -159,6 +155,19 @@ func (in *inspection) visitEntries(m reflect.Value, t *jsonType, at place) bool 
 		if !in.visit(entries.Value(), t.elem, at) {
 			return in.addStep("." + fmt.Sprint(entries.Key()))
 		}
+	}
+	return true
+}
+
+func (in *inspection) visitKeys(m reflect.Value) bool {
+	dropped := jsonKeys.findDroppedField(m)
+	if dropped != nil {
+		in.lose("%s", dropped.reason)
+		return in.addStep(dropped.step)
+	}
+	text, isRepeated := findRepeatedJSONKey(m, in.options())
+	if isRepeated {
+		return in.lose(repeatedKeyFormat, text)
 	}
 	return true
 }

@@ -19,8 +19,8 @@ type jsonType struct {
 	mayNotDecode          bool
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
-	keysNeedAddress       bool // the keys have a MarshalText with a pointer receiver
-	keysMayLoseData       bool
+	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
+	keysMayLoseData       bool         // the keys are neither strings nor plain numbers
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
 	// These fields are empty if the type declares both methods, which are then responsible for its data, as a custom Codec is. With
@@ -28,8 +28,6 @@ type jsonType struct {
 	elem          *jsonType
 	writtenFields []writtenField
 	droppedFields []droppedField
-
-	fieldsDroppedFromKey []droppedField // matters only where a value of the type is a map's key
 }
 
 type writtenField struct {
@@ -72,7 +70,6 @@ func (types jsonTypes) describe(t reflect.Type) *jsonType {
 	switch kind := t.Kind(); {
 	case kind == reflect.Struct:
 		types.describeFields(j, t, marshaler, unmarshaler)
-		j.fieldsDroppedFromKey = fieldsDroppedFromKey(t)
 	case marshaler != nil && unmarshaler != nil && t != reflect.TypeFor[bson.D](): // bson.D only passes its values on to the encoder
 	case kind == reflect.Pointer, kind == reflect.Slice, kind == reflect.Array, kind == reflect.Map:
 		j.elem = types.describe(t.Elem())
@@ -149,12 +146,14 @@ func isUnexportedEmbeddedPointer(f reflect.StructField) bool {
 func (j *jsonType) describeKeys(key reflect.Type) {
 	marshaler := firstMethodOf(key, textMarshalers)
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
-	j.keysMayLoseData = keysMayLoseData(key)
-	if key.Kind() == reflect.Struct {
-		_, isInherited := unmarshalText.inheritedBy(key) // the decoder may call the method on a nil pointer
-		j.mayNotDecode = j.mayNotDecode || isInherited
+	kind := key.Kind()
+	j.keysMayLoseData = kind == reflect.Interface || kind == reflect.Pointer || kind != reflect.String && marshaler != nil
+	if kind == reflect.Struct { // an inherited method may not match its counterpart, or may be called on a nil pointer
+		_, inheritsMarshaler := marshaler.inheritedBy(key)
+		_, inheritsUnmarshaler := unmarshalText.inheritedBy(key)
+		j.mayNotDecode = j.mayNotDecode || inheritsMarshaler || inheritsUnmarshaler
 	}
-	switch kind := key.Kind(); {
+	switch {
 	case kind == reflect.String:
 		j.mayNotDecode = j.mayNotDecode || hasUnmarshaler
 	case marshaler != nil && hasUnmarshaler:

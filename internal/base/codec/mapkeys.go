@@ -1,86 +1,94 @@
 package codec
 
 import (
-	"encoding"
+	"bytes"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"sync"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// JSON and BSON both store a map's key as text. A key loses data if that text omits a field, or if another key has the same text.
+// JSON and BSON both store a map's key as text. A key loses data if that text omits a field, or if another key has the same text. The two
+// encoders choose the text by different rules, so the checks compare what each encoder writes.
 
-// keysMayLoseData reports whether a map with keys of the given type needs findLossInKeys.
-func keysMayLoseData(key reflect.Type) bool {
-	kind := key.Kind()
-	return kind == reflect.Interface || kind == reflect.Pointer || kind != reflect.String && firstMethodOf(key, textMarshalers) != nil
+const repeatedKeyFormat = "has two keys with the text %.100q, so one entry would be lost; use strings as keys"
+
+// keyEncoding is how one encoder turns a struct into a key.
+type keyEncoding struct {
+	methods       []*method // the encoder calls the first of these that a key has
+	droppedByType sync.Map  // reflect.Type -> []droppedField
 }
 
-// findLossInKeys returns the reason why a key of the map m would lose data, or "". step names the key's field, if the reason is about one.
-func findLossInKeys(m reflect.Value) (step, reason string) {
-	if !m.CanInterface() { // an unexported embedded map, whose own methods encode it
-		return "", ""
+var (
+	jsonKeys = &keyEncoding{methods: textMarshalers}
+	bsonKeys = &keyEncoding{methods: []*method{marshalKey, marshalText}}
+)
+
+// findDroppedField returns a field that is set in a key of the map m, but that the key's text omits. It returns nil if there is none.
+func (e *keyEncoding) findDroppedField(m reflect.Value) *droppedField {
+	keyType := m.Type().Key()
+	if keyType.Kind() != reflect.Interface && len(e.droppedFields(derefType(keyType))) == 0 {
+		return nil
 	}
-	needsAddress := jsonTypeOf(m.Type()).keysNeedAddress
-	seen := make(map[string]bool, m.Len())
 	for key := range m.Seq() {
 		if key.Kind() == reflect.Interface {
 			key = key.Elem()
-		} else if needsAddress {
-			key = ensureAddressable(key).Addr()
 		}
-		value := reflect.Indirect(key)
-		if value.Kind() == reflect.Struct {
-			dropped := firstSetField(value, jsonTypeOf(value.Type()).fieldsDroppedFromKey)
-			if dropped != nil {
-				return dropped.step, dropped.reason
-			}
+		key = reflect.Indirect(key)
+		if !key.IsValid() {
+			continue
 		}
-		text := keyText(key)
-		if seen[text] {
-			return "", fmt.Sprintf("has two keys with the text %.100q, so one entry would be lost; use strings as keys, or times in UTC", text)
+		dropped := firstSetField(key, e.droppedFields(key.Type()))
+		if dropped != nil {
+			return dropped
 		}
-		seen[text] = true
 	}
-	return "", ""
+	return nil
 }
 
-// keyText returns the name that the encoder gives a key. It ignores a marshaler's error, which the encoder reports.
-func keyText(key reflect.Value) string {
-	value := reflect.Indirect(key)
-	switch value.Kind() {
-	case reflect.Invalid:
-		return ""
-	case reflect.String:
-		return value.String()
-	}
-	var text []byte
-	switch key := key.Interface().(type) {
-	case encoding.TextAppender:
-		text, _ = key.AppendText(nil)
-	case encoding.TextMarshaler:
-		text, _ = key.MarshalText()
-	default:
-		text = fmt.Appendf(nil, "%d", value)
-	}
-	return string(text)
-}
-
-// fieldsDroppedFromKey returns the fields that the text of a key of type st omits, because st inherits its marshaler.
-func fieldsDroppedFromKey(st reflect.Type) []droppedField {
-	m := firstMethodOf(st, textMarshalers)
-	source, isInherited := m.inheritedBy(st)
-	if !isInherited {
+// droppedFields returns the fields that the text of a key of type t omits, because t inherits its marshaler.
+func (e *keyEncoding) droppedFields(t reflect.Type) (dropped []droppedField) {
+	if t.Kind() != reflect.Struct {
 		return nil
 	}
-	dropped := fieldsBeside(source, st, m)
-	if derefType(source.Type).Kind() == reflect.Struct {
-		for _, f := range fieldsDroppedFromKey(derefType(source.Type)) {
+	cached, ok := e.droppedByType.Load(t)
+	if ok {
+		return cached.([]droppedField)
+	}
+	m := firstMethodOf(t, e.methods)
+	source, isInherited := m.inheritedBy(t)
+	if isInherited {
+		dropped = fieldsBeside(source, t, m)
+		for _, f := range e.droppedFields(derefType(source.Type)) {
 			dropped = append(dropped, droppedField{slices.Concat(source.Index, f.index), "." + source.Name + f.step, f.reason})
 		}
 	}
+	e.droppedByType.Store(t, dropped)
 	return dropped
+}
+
+// findRepeatedJSONKey encodes the keys of m alone, because its values may be raw JSON, in which a name may occur twice.
+func findRepeatedJSONKey(m reflect.Value, opts jsonv2.Options) (text string, isRepeated bool) {
+	if m.Len() < 2 || !m.CanInterface() {
+		return "", false
+	}
+	zero := reflect.ValueOf(0)
+	keys := reflect.MakeMapWithSize(reflect.MapOf(m.Type().Key(), zero.Type()), m.Len())
+	for key := range m.Seq() {
+		keys.SetMapIndex(key, zero)
+	}
+	object, _ := jsonv2.Marshal(keys.Interface(), opts, jsonv2.Deterministic(false)) // encoding the whole value reports an error
+	err := jsontext.NewDecoder(bytes.NewBuffer(object)).SkipValue()
+	syntaxErr, ok := errors.AsType[*jsontext.SyntacticError](err)
+	if !ok || !errors.Is(err, jsontext.ErrDuplicateName) {
+		return "", false
+	}
+	return syntaxErr.JSONPointer.LastToken(), true
 }
 
 // mapEncoder is the driver's encoder for maps, but rejects keys that would lose data.
@@ -88,15 +96,40 @@ type mapEncoder struct{ bson.ValueEncoder }
 
 // EncodeValue implements bson.ValueEncoder.
 func (e mapEncoder) EncodeValue(ec bson.EncodeContext, vw bson.ValueWriter, m reflect.Value) error {
-	key := m.Type().Key()
-	if keysMayLoseData(key) && !key.Implements(reflect.TypeFor[bson.KeyMarshaler]()) { // the driver prefers that method to MarshalText
-		step, reason := findLossInKeys(m)
-		if step != "" {
-			reason = "has a key whose field " + step + " " + reason
-		}
-		if reason != "" {
-			return &dataLossError{reason: reason}
+	if m.Type().Key().Kind() == reflect.String {
+		return e.ValueEncoder.EncodeValue(ec, vw, m)
+	}
+	dropped := bsonKeys.findDroppedField(m)
+	if dropped != nil {
+		return &dataLossError{reason: "has a key whose field " + dropped.step + " " + dropped.reason}
+	}
+	recorder := &keyRecorder{ValueWriter: vw}
+	err := e.ValueEncoder.EncodeValue(ec, recorder, m)
+	if err != nil {
+		return err
+	}
+	slices.Sort(recorder.keys)
+	for i := 1; i < len(recorder.keys); i++ {
+		if recorder.keys[i] == recorder.keys[i-1] {
+			return &dataLossError{reason: fmt.Sprintf(repeatedKeyFormat, recorder.keys[i])}
 		}
 	}
-	return e.ValueEncoder.EncodeValue(ec, vw, m)
+	return nil
+}
+
+// keyRecorder writes one document, and records its keys.
+type keyRecorder struct {
+	bson.ValueWriter
+	bson.DocumentWriter
+	keys []string
+}
+
+func (r *keyRecorder) WriteDocument() (_ bson.DocumentWriter, err error) {
+	r.DocumentWriter, err = r.ValueWriter.WriteDocument()
+	return r, err
+}
+
+func (r *keyRecorder) WriteDocumentElement(key string) (bson.ValueWriter, error) {
+	r.keys = append(r.keys, key)
+	return r.DocumentWriter.WriteDocumentElement(key)
 }

@@ -3,6 +3,7 @@ package codec_test
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math/big"
 	"net/netip"
 	"reflect"
@@ -31,13 +32,13 @@ func TestMapKeysThatLoseDataAreRefused(t *testing.T) {
 		path, reason string
 	}{
 		{map[time.Time]int{firstOfMarch: 1, firstOfMarch.In(time.FixedZone("WAT", 3600)): 2}, "", `text "2027-03-01T00:00:00+01:00"`},
-		{map[any]int{1: 1, "1": 2}, "", `two keys with the text "1"`},
+		{map[any]int{writesText(1): 1, writesText(2): 2}, "", `two keys with the text "red"`},
 		{map[writesText]int{1: 1, 2: 2}, "", `text "red"`},
 		{map[*big.Int]int{big.NewInt(1): 1, big.NewInt(1): 2}, "", `text "1"`},
-		{map[endpoint]int{web: 1}, ".Port", "inherits AppendText"},
-		{map[nested]int{{web}: 1}, ".endpoint.Port", "inherits AppendText"},
-		{map[*endpoint]int{&web: 1}, ".Port", "inherits AppendText"},
-		{map[any]int{web: 1}, ".Port", "inherits AppendText"},
+		{map[endpoint]int{web: 1}, ".Port", "from the embedded netip.Addr"},
+		{map[nested]int{{web}: 1}, ".endpoint.Port", "from the embedded netip.Addr"},
+		{map[*endpoint]int{&web: 1}, ".Port", "from the embedded netip.Addr"},
+		{map[any]int{web: 1}, ".Port", "from the embedded netip.Addr"},
 	} {
 		v := map[string]any{"m": test.m}
 		requireRefused(t, test.m, reflect.TypeOf(test.m), test.path, test.reason)
@@ -55,23 +56,61 @@ func TestMapKeysThatLoseDataAreRefused(t *testing.T) {
 			require.Contains(t, encodeErr.Reason, test.reason)
 		}
 	}
+	requireRefused(t, map[any]int{1: 1, "1": 2}, nil, "", `text "1"`) // BSON has no form for these keys
 }
 
 func TestMapKeyThatCannotBeDecodedIsRefused(t *testing.T) {
 	t.Parallel()
-	m := map[struct{ *time.Time }]int{{&firstOfMarch}: 1}
-	requireRefused(t, m, reflect.TypeOf(m), "", "embedded pointer")
+	for _, m := range []any{map[struct{ *time.Time }]int{{&firstOfMarch}: 1}, map[shift]int{{Time: firstOfMarch}: 1}} {
+		requireRefused(t, m, reflect.TypeOf(m), "", "cannot be decoded")
+	}
 }
 
-type bsonKey struct{ endpoint }
+type (
+	bsonKey struct{ endpoint }
+	shift   struct { // JSON calls the inherited AppendText, and BSON calls MarshalText
+		time.Time
+		N int
+	}
+	brokenKey int
+)
+
+func (s shift) MarshalText() ([]byte, error) { return fmt.Append(nil, s.Day(), s.N), nil }
+func (s *shift) UnmarshalText(b []byte) error {
+	_, err := fmt.Sscanf(string(b), "%d %d", new(int), &s.N)
+	return err
+}
+func (brokenKey) MarshalText() ([]byte, error) { return nil, errors.New("bad enum") }
 
 func (k bsonKey) MarshalKey() (string, error) { return strconv.Itoa(k.Port), nil }
 
-func TestMapKeyWithItsOwnBSONFormArrives(t *testing.T) {
+func TestBSONChecksTheKeysThatTheDriverWrites(t *testing.T) {
 	t.Parallel()
 	doc, err := codec.EncodeDocument(map[bsonKey]string{{endpoint{Port: 80}}: "web"})
 	require.NoError(t, err)
 	require.Equal(t, `{"80": "web"}`, doc.String())
+	doc, err = codec.EncodeDocument(map[shift]string{{firstOfMarch, 2}: "late"})
+	require.NoError(t, err)
+	require.Equal(t, `{"1 2": "late"}`, doc.String())
+
+	_, err = codec.EncodeDocument(map[shift]int{{firstOfMarch, 2}: 1, {firstOfMarch.Add(time.Hour), 2}: 2})
+	require.ErrorContains(t, err, `two keys with the text "1 2"`)
+	_, err = codec.EncodeDocument(map[bsonKey]int{{endpoint{Port: 80}}: 1, {endpoint{netip.IPv6Loopback(), 80}}: 2})
+	require.ErrorContains(t, err, `two keys with the text "80"`)
+}
+
+func TestMapKeyWithoutTextGetsTheEncodersError(t *testing.T) {
+	t.Parallel()
+	type node struct{ Links map[string]any }
+	cyclic := &node{map[string]any{}}
+	cyclic.Links["self"] = cyclic.Links
+	for _, m := range []any{map[brokenKey]int{1: 1, 2: 2}, map[*node]int{{}: 1, {}: 2, cyclic: 3}} {
+		_, jsonErr := codec.EncodeJSON(m, nil)
+		_, bsonErr := codec.EncodeDocument(m)
+		for _, err := range []error{jsonErr, bsonErr} {
+			require.ErrorContains(t, err, "cannot be encoded")
+		}
+	}
 }
 
 func TestDistinctMapKeysArrive(t *testing.T) {

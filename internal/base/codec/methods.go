@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // methodFinder looks up one particular method of a type. Each method has its own finder, so that MethodByName is always called with a
@@ -19,12 +21,13 @@ func findUnmarshalJSON(t reflect.Type) (reflect.Method, bool) { return t.MethodB
 func findAppendText(t reflect.Type) (reflect.Method, bool)    { return t.MethodByName("AppendText") }
 func findMarshalText(t reflect.Type) (reflect.Method, bool)   { return t.MethodByName("MarshalText") }
 func findUnmarshalText(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("UnmarshalText") }
+func findMarshalKey(t reflect.Type) (reflect.Method, bool)    { return t.MethodByName("MarshalKey") }
 func findMarshalJSONTo(t reflect.Type) (reflect.Method, bool) { return t.MethodByName("MarshalJSONTo") }
 func findUnmarshalJSONFrom(t reflect.Type) (reflect.Method, bool) {
 	return t.MethodByName("UnmarshalJSONFrom")
 }
 
-// method is a method that encoding/json calls.
+// method is a method that an encoder or a decoder calls.
 type method struct {
 	name   string
 	find   methodFinder
@@ -40,6 +43,7 @@ var (
 	unmarshalJSONFrom = &method{"UnmarshalJSONFrom", findUnmarshalJSONFrom, reflect.TypeFor[json.UnmarshalerFrom](), false}
 	unmarshalJSON     = &method{"UnmarshalJSON", findUnmarshalJSON, reflect.TypeFor[json.Unmarshaler](), false}
 	unmarshalText     = &method{"UnmarshalText", findUnmarshalText, reflect.TypeFor[encoding.TextUnmarshaler](), true}
+	marshalKey        = &method{"MarshalKey", findMarshalKey, reflect.TypeFor[bson.KeyMarshaler](), true}
 
 	// encoding/json calls the first of these methods that a type has.
 	marshalers     = []*method{marshalJSONTo, marshalJSON, appendText, marshalText}

@@ -25,7 +25,8 @@ func checkDecodes(t reflect.Type, text []byte, v any) error {
 		return nil
 	}
 	problem := &EncodeError{Cause: err, Reason: fmt.Sprintf("cannot be decoded into %v again: %v; "+
-		"add the counterpart of a marshaler or unmarshaler, use a concrete type in place of an interface, or name an embedded pointer", t, err)}
+		"give a marshaler or unmarshaler its counterpart, use a concrete type in place of an interface, "+
+		"or give an embedded field a name", t, err)}
 	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Field != "" {
 		problem.Path = "." + typeErr.Field
 	}
