@@ -19,7 +19,7 @@ type jsonType struct {
 	mayNotDecode          bool
 	marshalerNeedsAddress bool
 	mayRoundIntegers      bool
-	keysNeedAddress       bool         // the keys have a MarshalText with a pointer receiver
+	keysNeedAddress       bool         // the keys may have a MarshalText with a pointer receiver
 	keysMayLoseData       bool         // the keys are neither strings nor plain numbers
 	bsonType              reflect.Type // the driver's type that this type is, or holds in pointers, slices and maps; usually nil
 
@@ -148,7 +148,8 @@ func (j *jsonType) describeKeys(key reflect.Type) {
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
 	kind := key.Kind()
 	j.keysMayLoseData = kind == reflect.Interface || kind == reflect.Pointer || kind != reflect.String && marshaler != nil
-	if kind == reflect.Struct { // an inherited method may not match its counterpart, or may be called on a nil pointer
+	j.keysNeedAddress = kind == reflect.Interface // otherwise a key's text would depend on the rest of the value
+	if kind == reflect.Struct {                   // an inherited method may not match its counterpart, or may be called on a nil pointer
 		_, inheritsMarshaler := marshaler.inheritedBy(key)
 		_, inheritsUnmarshaler := unmarshalText.inheritedBy(key)
 		j.mayNotDecode = j.mayNotDecode || inheritsMarshaler || inheritsUnmarshaler

@@ -57,6 +57,7 @@ func TestMapKeysThatLoseDataAreRefused(t *testing.T) {
 		}
 	}
 	requireRefused(t, map[any]int{1: 1, "1": 2}, nil, "", `text "1"`) // BSON has no form for these keys
+	requireRefused(t, []any{map[any]int{unknownEnum(1): 1, unknownEnum(2): 2}, *big.NewInt(1)}, nil, "[0]", `text "unknown"`)
 }
 
 func TestMapKeyThatCannotBeDecodedIsRefused(t *testing.T) {
@@ -72,7 +73,8 @@ type (
 		time.Time
 		N int
 	}
-	brokenKey int
+	brokenKey   int
+	unknownEnum int // its text methods have pointer receivers
 )
 
 func (s shift) MarshalText() ([]byte, error) { return fmt.Append(nil, s.Day(), s.N), nil }
@@ -80,7 +82,9 @@ func (s *shift) UnmarshalText(b []byte) error {
 	_, err := fmt.Sscanf(string(b), "%d %d", new(int), &s.N)
 	return err
 }
-func (brokenKey) MarshalText() ([]byte, error) { return nil, errors.New("bad enum") }
+func (brokenKey) MarshalText() ([]byte, error)    { return nil, errors.New("bad enum") }
+func (*unknownEnum) MarshalText() ([]byte, error) { return []byte("unknown"), nil }
+func (*unknownEnum) UnmarshalText([]byte) error   { return nil }
 
 func (k bsonKey) MarshalKey() (string, error) { return strconv.Itoa(k.Port), nil }
 
