@@ -148,8 +148,10 @@ func (j *jsonType) describeKeys(key reflect.Type) {
 	hasUnmarshaler := reflect.PointerTo(key).Implements(unmarshalText.iface)
 	kind := key.Kind()
 	j.keysMayLoseData = kind == reflect.Interface || kind == reflect.Pointer || kind != reflect.String && marshaler != nil
-	j.keysNeedAddress = kind == reflect.Interface // otherwise a key's text would depend on the rest of the value
-	if kind == reflect.Struct {                   // an inherited method may not match its counterpart, or may be called on a nil pointer
+	// An interface may hold a key with a pointer receiver. Its text must not depend on whether another part of the value has one too.
+	j.keysNeedAddress = kind == reflect.Interface
+	if kind == reflect.Struct {
+		// An inherited method may not match its counterpart, or may be called on a nil pointer.
 		_, inheritsMarshaler := marshaler.inheritedBy(key)
 		_, inheritsUnmarshaler := unmarshalText.inheritedBy(key)
 		j.mayNotDecode = j.mayNotDecode || inheritsMarshaler || inheritsUnmarshaler
