@@ -51,6 +51,8 @@ type Changes struct {
 	// may have written them. Set ReplaceSnapshot to erase them, for example after removing a struct field. It has no
 	// effect on a new execution or with a custom Config.Codec. See docs/snapshots.md.
 	ReplaceSnapshot bool
+
+	secondEventID string // see flowSupport.AddSecondEventID
 }
 
 // Emit is an event for another execution or an external system.
@@ -107,6 +109,7 @@ func (s *Store) encodeCommitContents(ctx context.Context, h *Header, exe Executi
 	}
 	c := &document.Contents{ID: h.ID, OldVersion: h.Version, Now: now, Promoted: extractQueryableHeaderFields(h), IsJSON: s.usesJSON, Processed: ch.Processed, CarryEnabled: s.cfg.Carry != nil}
 	c.IsFinished = s.documentRules.FinalStatuses[h.Status]
+	c.SecondID = ch.secondEventID
 	if err := cmp.Or(validateHeader(h), validateOptionalText("Changes.Processed", ch.Processed)); err != nil {
 		return nil, err
 	}
@@ -317,6 +320,7 @@ func hashCommitContents(c *document.Contents) [32]byte {
 	part := func(b []byte) { fmt.Fprintf(h, "%d:", len(b)); h.Write(b) }
 	text := func(format string, args ...any) { part(fmt.Appendf(nil, format, args...)) }
 	text("%q %d %q %q %t %q %q", c.ID, c.OldVersion, c.Promoted, c.Labels, c.IsJSON, c.Processed, c.Acks.Token)
+	part([]byte(c.SecondID))
 	part(c.Data)
 	for _, e := range c.Emits {
 		text("%q %t", e.Target, e.IsJSON)

@@ -184,6 +184,15 @@ func (f flowSupport) Decode(data []byte, isJSON bool, v any) error {
 	return f.cfg.Codec.Unmarshal(data, v)
 }
 
+// AddSecondEventID makes the commit of ch record id beside Changes.Processed.
+func (flowSupport) AddSecondEventID(ch *Changes, id string) { ch.secondEventID = id }
+
+// Exists reports whether the execution exists and matches the filter. It reads as IsProcessed does.
+func (f flowSupport) Exists(ctx context.Context, id string, filter ...bson.E) (bool, error) {
+	found, err := f.executionExists(ctx, f.durableReader, append(document.ByID(id), filter...))
+	return found, wrapDriverError("read", id, err)
+}
+
 // Carry returns the result of Config.Carry, within its limits.
 func (f flowSupport) Carry(ctx context.Context, id string) map[string]string {
 	if f.cfg.Carry == nil {

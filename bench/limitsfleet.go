@@ -49,7 +49,6 @@ type fleetConfig struct {
 	engines  int // 0 means 1
 	workers  int // of each engine; 0 means the default
 	limit    flow.Limit
-	strict   bool
 	clock    mongostore.Clock // nil means the system's clock
 	workflow func(c *flow.Context, input int) error
 
@@ -86,7 +85,7 @@ func (f *fleet) addMember(config fleetConfig) (err error) {
 	if m.client, err = connect(&f.commands, clientOpts); err != nil {
 		return err
 	}
-	opts := flow.Options{Workers: config.workers, Strict: config.strict}
+	opts := flow.Options{Workers: config.workers}
 	if config.limit != (flow.Limit{}) {
 		opts.Limits = map[string]flow.Limit{limitName: config.limit}
 	}

@@ -21,7 +21,7 @@ func newRow(name, unit, measured, baseline string) row {
 func allBenchmarks() []benchmark {
 	return slices.Concat(
 		defaultBenchmarks(), commitBenchmarks(), relayBenchmarks(), limitBenchmarks(), streamBenchmarks(),
-		requestBenchmarks(), strictBenchmarks(), scheduleBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
+		requestBenchmarks(), scheduleBenchmarks(), overloadBenchmarks(), scalingBenchmarks(),
 	)
 }
 
@@ -138,15 +138,6 @@ func requestBenchmarks() []benchmark {
 			newRow("requests/state/commits", "commits", "state"+commitsSuffix, "none"+commitsSuffix),
 			newRow("requests/state/time", "s", "state", "none")}},
 	}
-}
-
-func strictBenchmarks() (all []benchmark) {
-	for _, c := range strictCases {
-		all = append(all, benchmark{run: withDeadline(c.measure), rows: []row{
-			newRow("strict/"+c.name+"/speed", "runs/s", "strict", "default"),
-			newRow("strict/"+c.name+"/commands", "commands", "strict"+commandsSuffix, "default"+commandsSuffix)}})
-	}
-	return all
 }
 
 func scheduleBenchmarks() []benchmark {

@@ -63,9 +63,9 @@ func measureSchedules(ctx context.Context, t *testbed, _ []row) (samples, error)
 	return got, nil
 }
 
-// withSchedules calls use with a strict engine that is not yet running. clock may be nil.
+// withSchedules calls use with an engine that is not yet running. clock may be nil.
 func withSchedules(ctx context.Context, db *mongo.Database, clock mongostore.Clock, use func(*fleet, *cron.Schedules) error) error {
-	config := fleetConfig{strict: true, clock: clock, workflow: func(*flow.Context, int) error { return nil }}
+	config := fleetConfig{clock: clock, workflow: func(*flow.Context, int) error { return nil }}
 	return withFleet(ctx, db, config, func(f *fleet) error {
 		m := f.members[0]
 		return use(f, cron.Register(m.engine, "daily", m.workflow, func(string, time.Time) (int, flow.StartOptions) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -90,10 +91,10 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 // Action can serve many calls, each with its own name.
 //
 // Do stores in before the first attempt, and blocks the run if in cannot be encoded in 4 MiB. Every attempt gets the stored value, also
-// after Resume, and a cancellation ends no retries.
+// after Resume, and a cancellation ends no retries. A replay that passes another input blocks the run; see StoredInput.
 //
 // The action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached. If
-// it returns an error while actions are open, it is never called again. The engine cancels the children of StartChild, and then undoes the
+// it returns an error while actions are open, it is never called again. The engine cancels the attached children, and then undoes the
 // open actions, newest first. See docs/flow-reference.md#open-actions.
 //
 // Returns a *StepError after mongostore.Permanent, or ErrCancelled if the action has not begun.
@@ -109,6 +110,9 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 	s := a.newActionStep(name, act.name)
 	if record == nil {
 		s.encodeInput = func() (payload, error) { return encodeInput[In](a.Engine, in) }
+	} else {
+		c.blockIfItemMoved(record.Name, record)
+		c.stopIf(changedInputBug(a, record, in))
 	}
 	for _, kind := range []runformat.CallKind{runformat.ActionKind, runformat.KeepKind, runformat.UndoKind} {
 		c.markCallReached(kind.Call(name), a.history.Get(kind.Call(name)))
@@ -118,6 +122,40 @@ func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
 		c.passedActions = append(c.passedActions, name)
 	}
 	return decodeCallResult[Out](c, cp, err)
+}
+
+// StoredInput returns the input of the call of Do with the given name, if that call has begun. Pass it to Do again, so that a run keeps
+// the price that it has paid after a deploy has changed that price. StoredInput stores nothing.
+func (act *Action[In, Out]) StoredInput(c *Context, name string) (In, bool) {
+	c.beginExclusiveUse()
+	defer c.endExclusiveUse()
+	c.blockIfInvalid("Action.StoredInput", validateName("name", name))
+	record := c.activation.history.Get(runformat.ActionKind.Call(name))
+	if record == nil {
+		return *new(In), false
+	}
+	in, err := decodeCheckpoint[In](c.activation, record)
+	c.stopIf(err)
+	return in, true
+}
+
+// changedInputBug returns a bug if the function passes another input to an action than the one in its record. The function would otherwise
+// go on as if it had charged the new price, or for another item. An exception of a rewind keeps its input on purpose.
+func changedInputBug[In any](a *activation, record *checkpoint, in In) error {
+	passed, err := a.encode("in", in, reflect.TypeFor[In](), maxInputOrResultBytes)
+	if err != nil {
+		return bugf("Action.Do: %v", err)
+	}
+	r := a.initial
+	isThisCall := func(name string) bool { return r.currentCall(name) == r.currentCall(record.Name) }
+	if isSameInput[In](a.Engine, record.Data, passed) || slices.ContainsFunc(r.CurrentExceptions().All, isThisCall) {
+		return nil
+	}
+	return bugf("workflow %q passes another input to the stored call %q\n"+
+		"If you changed a price or a formula, let these runs keep their input: if old, ok := action.StoredInput(c, %q); ok { in = old } "+
+		"Compute later amounts, such as a refund, from that input too.\n"+
+		"If the code has not changed, the input varies between replays, so compute it in a step.",
+		r.DefinitionID, record.Name, runformat.ParseCall(record.Name).Name)
 }
 
 // newActionStep returns the step that calls the do function of the action that is registered under the name action. If the step's record
@@ -168,17 +206,26 @@ func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
 // blockIfRoleChanged blocks the run if a deploy has turned a step that has begun into an action, or the reverse. The workflow function
 // undoes steps, and the engine undoes actions, so after such a change a charge could be refunded twice or not at all.
 func (c *Context) blockIfRoleChanged(s *step) {
-	const remedy = "restore the call, and keep the change from such runs with Version"
+	const format = "%q has begun as %s, but is now %s\nGive the new call another name, and keep the old one for these runs: if %s { ... }"
 	a := c.activation
 	if s.role != runformat.ActionRole && a.history.HasActions() && a.history.Get(runformat.ActionKind.Call(s.name)) != nil {
-		c.stopIf(bugf("%q has begun as an action, but is now a step; %s", s.name, remedy))
+		c.stopIf(bugf(format, s.name, "an action", "a step", hasCallExpression(runformat.ActionKind.Call(s.name))))
 	}
 	if !s.needsRecord() {
 		return
 	}
 	if role, hasBegun := a.storedRole(runformat.StepCall(s.name, 0)); hasBegun && role != runformat.ActionRole {
-		c.stopIf(bugf("%q has begun as a step, but is now an action; %s", s.name, remedy))
+		c.stopIf(bugf(format, s.name, "a step", "an action", hasCallExpression(runformat.StepCall(s.name, 0))))
 	}
+}
+
+// storedRole returns the role with which the named step was stored, and whether the step is known to have had an attempt.
+func (a *activation) storedRole(name string) (_ runformat.StepRole, hasBegun bool) {
+	if cp := a.history.Get(name); cp != nil {
+		return cp.Role, cp.Attempts > 0
+	}
+	call := a.initial.Calls[name]
+	return call.Role, hasAttempt(call)
 }
 
 // Keep marks a point of no return: the actions that the branch has completed so far are never undone. They include the actions of a
@@ -205,7 +252,7 @@ func Keep(c *Context) {
 	names, _ := json.Marshal(steps) // strings always encode
 	cp := &checkpoint{Name: runformat.KeepKind.Call(steps[len(steps)-1]), Kind: runlog.KindKeep, Data: payload{JSON: string(names)}}
 	cp.KeptSteps = steps
-	if a.dryRuns.isActive() {
+	if a.isDryRun() {
 		a.recordNewCheckpoint(cp)
 		return
 	}
@@ -249,14 +296,14 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	steps := openSteps(a.actions())
 	if o.status == runformat.Done {
 		a.locked(func() {
-			steps = slices.DeleteFunc(steps, func(step string) bool { return a.position.usedNames[runformat.ActionKind.Call(step)] })
+			steps = slices.DeleteFunc(steps, func(step string) bool { return a.usedNames[runformat.ActionKind.Call(step)] })
 		})
 	}
 	if len(steps) == 0 {
 		return o
 	}
 	r := a.initial
-	if !a.dryRuns.isActive() {
+	if !a.isDryRun() {
 		r = c.recentRun(time.Time{})
 	}
 	// If the function has neither failed nor been cancelled, the open actions may still be wanted. Block the run instead of undoing them,
@@ -268,11 +315,9 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	case !r.Cancel && continues:
 		c.stopIf(bugf("ContinueAsNew would forget the open actions %s; call Keep after them, or cancel the run to undo them", quoteNames(steps)))
 	case continues:
-		o.status = runformat.Cancelled
-		o.message = ErrCancelled.Error()
-		o.value = payload{}
+		o.cancel()
 	}
-	if a.dryRuns.isActive() {
+	if a.isDryRun() {
 		return o
 	}
 	c.commitDecision(steps, o)
@@ -287,7 +332,6 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 	err := a.view.commitIf(func(r *run) bool {
 		a.locked(func() {
 			a.applyProgressLocked(r)
-			a.applyUnreachedPaymentsLocked(r)
 			r.Labels = maps.Clone(a.labels)
 		})
 		r.Undoing = runformat.Undoing{
@@ -300,7 +344,7 @@ func (c *Context) commitDecision(steps []string, o outcome) {
 		err = bugf("the list of actions to undo does not fit the run; undo them by hand, and terminate the run: %v", err)
 	}
 	c.stopIf(err)
-	a.logOutcome(a.view.latest(), o)
+	a.logMaskedFailures(o)
 }
 
 // undoActions undoes the actions that commitDecision has listed, newest first, and returns the outcome that was stored with the list.

@@ -204,24 +204,23 @@ func TestActionsAreUndoneInReverseOrderAcrossBranches(t *testing.T) {
 	})
 }
 
-func TestActionIsFinishedWithItsStoredInputDespiteCancelAndDefaults(t *testing.T) {
+func TestActionIsFinishedDespiteCancelAndDefaults(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.opts.Step.MaxAttempts, s.opts.Step.Interruptible, s.opts.Step.MayRepeatAfterCrash = 1, true, true
 		s.opts.Interceptor = func(ctx context.Context, _ flow.StepInfo, next func(context.Context) error) error {
 			return mongostore.Permanent(next(ctx))
 		}
-		s.loseReplies("charge old")
-		s.begin(s.chargeAs("a", "old"))
-		s.deploy(s.chargeAs("a", "new"), awaitParcel)
+		s.loseReplies("charge a")
+		s.begin(s.charge("a"), awaitParcel)
 		s.cancel()
 		s.advance(time.Minute)
-		s.requireOutcome("RETRYING", "charge old")
+		s.requireOutcome("RETRYING", "charge a")
 
 		s.replies.Clear()
 		s.advance(time.Minute)
 
-		s.requireOutcome("CANCELLED", "charge old", "refund old")
-		require.Equal(t, []string{"charge old", "charge old", "charge old", "refund old"}, s.requests.all())
+		s.requireOutcome("CANCELLED", "charge a", "refund a")
+		require.Equal(t, []string{"charge a", "charge a", "charge a", "refund a"}, s.requests.all())
 	})
 }
 
@@ -316,10 +315,9 @@ func TestResumeRetriesADeclinedActionIfNothingWasOpen(t *testing.T) {
 		require.NoError(t, s.e.Resume(s.ctx(), "r"))
 		s.drain(s.e)
 		s.requireActions("a kept", "b open")
-		s.deploy(rejectOrder)
 		s.cancel()
 
-		s.requireOutcome("FAILED", "charge a", "charge b", "refund b")
+		s.requireOutcome("CANCELLED", "charge a", "charge b", "refund b")
 	})
 }
 
@@ -488,16 +486,23 @@ func TestKeepThatADeployPutsBeforeAChargeDoesNotKeepIt(t *testing.T) {
 	})
 }
 
-func TestKeepOutlivesItsCallAndCoversAnAddedAction(t *testing.T) {
+func TestKeepOutlivesItsCall(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
-		s.begin(s.charge("b"), keepActions, waitFor("go"))
-		s.deploy(s.charge("a"), s.charge("b"), keepActions, waitFor("go"), awaitParcel)
-		s.signal("go")
-		s.e = s.newEngine()
-		registerProcedure(s.e, "w", rejectOrder) // a kept action need not be registered
+		s.begin(s.charge("a"), keepActions, awaitParcel)
+		s.deploy(s.charge("a"), awaitParcel)
 		s.cancel()
-		s.requireOutcome("FAILED", "charge b", "charge a")
+		s.requireOutcome("CANCELLED", "charge a")
+	})
+}
+
+func TestKeepCoversAnActionThatADeployMovesBeforeIt(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	withSaga(t, func(_ *testing.T, s *saga) {
+		s.begin(s.charge("b"), keepActions, s.charge("a"), awaitParcel)
+		s.deploy(s.charge("a"), s.charge("b"), keepActions, awaitParcel)
+		s.cancel()
+		s.requireOutcome("CANCELLED", "charge b", "charge a")
 	})
 }
 
@@ -516,16 +521,18 @@ func TestInterceptorSeesActionsAndCannotPreventAKeep(t *testing.T) {
 	})
 }
 
+// Only an exception of a rewind need not be reached.
 func TestSuccessKeepsOnlyTheActionsThatItReached(t *testing.T) {
-	withSaga(t, func(t *testing.T, s *saga) {
-		s.begin(s.charge("a"), s.charge("b"), awaitParcel)
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
+		s.begin(sleepFor("first", 0), s.charge("a"), s.charge("b"), awaitParcel)
+		s.rewind("sleep first", "step a", "step b")
 		s.e = s.newEngine()
 		s.registerAction(s.e)
 		w := flow.Register(s.e, "w", func(c *flow.Context, _ int) (int, error) { return 42, s.charge("b")(c) })
 		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), `open actions "a";`)
 		_, err := w.SignalWithStart(s.ctx(), "r", 0, "shipped", 0, "") // a blocked run does not start over
 		require.NoError(t, err)
-		s.drain(s.e)
+		s.proceed()
 		s.requireBlocked(`open actions "a";`, "charge a", "charge b")
 
 		s.loseReplies("refund a")
@@ -550,7 +557,9 @@ func TestContinueAsNewWithAnOpenActionBlocks(t *testing.T) {
 		s.signal("go")
 		s.requireOutcome("WAITING", "charge a", "charge a")
 
-		s.deploy(s.charge("a"), continueAsNew)
+		s.deploy(s.charge("a"), waitFor("go"), continueAsNew)
+		s.signal("go")
+		s.requireBlocked("call Keep", "charge a", "charge a")
 		s.cancel()
 
 		s.requireOutcome("CANCELLED", "charge a", "charge a", "refund a")
@@ -588,7 +597,7 @@ func TestStalledProcessDoesNotActOnALateKeep(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		p := s.beginAndFreezeBeforeInsert(3, s.charge("a"), keepActions, s.step("ship"))
 		s.decline("refund a")
-		s.begin(rejectOrder)
+		s.begin(s.charge("a"), rejectOrder)
 
 		p.thaw()
 		require.Contains(t, s.checkpoints(s.e, "r"), "keep a: keep")
@@ -660,23 +669,23 @@ var changesBeforeCharge = map[string]func(before, order call) call{
 func TestNoDeployHidesAnAction(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
+	ends := map[string]func(*saga){"timeout": func(s *saga) { s.advance(parcelTimeout) }, "cancel": (*saga).cancel}
 	for state, prepare := range chargedOrders {
 		for name, change := range changesBeforeCharge {
-			for _, end := range []string{"timeout", "cancel"} {
-				t.Run(state+"/"+name+"/"+end, func(t *testing.T) {
+			for endName, end := range ends {
+				t.Run(state+"/"+name+"/"+endName, func(t *testing.T) {
 					withSaga(t, func(t *testing.T, s *saga) {
 						before := inOrder(new(stepJournal).step("ask"), sleepFor("approval", 0))
-						s.deploy(change(before, inOrder(prepare(s, before), awaitParcel, keepActions, s.step("email"))))
-						if end == "cancel" {
-							s.cancel()
+						order := inOrder(prepare(s, before), awaitParcel, keepActions, s.step("email"))
+
+						s.deploy(change(before, order))
+						end(s)
+
+						if state != "killed in undo" { // a run that has decided to undo no longer calls its function
+							s.requireBlocked("does not reach the stored call", "charge a")
+							s.deploy(before, order)
 							s.advance(time.Minute)
-						}
-						for i := 0; end == "timeout" && i < 3; i++ {
 							s.advance(parcelTimeout)
-						}
-						if name == "early return" && end == "timeout" && state != "killed in undo" {
-							s.requireBlocked(`open actions "a"`, "charge a")
-							s.cancel()
 						}
 						require.Equal(t, []string{"charge a", "refund a"}, s.effects.all())
 						require.NotZero(t, s.describe(s.e, "r").Summary.FinishedAt)
@@ -684,39 +693,6 @@ func TestNoDeployHidesAnAction(t *testing.T) {
 				})
 			}
 		}
-	}
-}
-
-// ifChecked calls then if a step with the given name returns a positive number, which a dry run never guesses.
-func (s *saga) ifChecked(name string, then ...call) call {
-	return func(c *flow.Context) error {
-		n, err := flow.Step(c, name, func(context.Context) (int, error) { s.effects.add(name); return 1, nil })
-		if err != nil || n == 0 {
-			return err
-		}
-		return inOrder(then...)(c)
-	}
-}
-
-func TestRunWithAnActionCancelsAnAddedCheckUnlessItMayHaveBegun(t *testing.T) {
-	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
-	for state, prepare := range chargedOrders {
-		t.Run(state, func(t *testing.T) {
-			withSaga(t, func(t *testing.T, s *saga) {
-				replays := 0
-				s.deploy(func(*flow.Context) error { replays++; return nil }, s.ifChecked("stock", prepare(s, inOrder()), awaitParcel))
-				s.cancel()
-				s.advance(time.Minute)
-				if state == "killed in do" || state == "killed in an item" { // nothing proves that no crashed process has begun the check
-					s.requireOutcome("CANCELLED", "charge a", "stock", "refund a")
-					return
-				}
-				require.Equal(t, []string{"charge a", "refund a"}, s.effects.all())
-				require.LessOrEqual(t, replays, 1)
-				require.NotContains(t, s.log.String(), "no longer reaches")
-			})
-		})
 	}
 }
 
@@ -733,22 +709,16 @@ func TestCancelledRunWithAnActionFinishesTheStepInWhichItCrashed(t *testing.T) {
 	})
 }
 
-func TestCancelledRunWithAnActionWarnsOfHiddenSteps(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	withSaga(t, func(t *testing.T, s *saga) {
-		s.begin(s.charge("a"), s.step("reserve"), awaitParcel)
-		s.deploy(waitFor("added"))
-		s.cancel()
-		require.Equal(t, 1, strings.Count(s.log.String(), "no longer reaches"))
-	})
-}
-
 func TestRemovedApprovalDoesNotLetACancelledRunBeginAnAction(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withSaga(t, func(_ *testing.T, s *saga) {
-		s.begin(s.step("ask"), waitFor("approved"), s.charge("a"), s.ifChecked("ship"))
-		s.deploy(s.ifChecked("quote"), s.charge("a"), s.ifChecked("ship"))
+		s.begin(s.step("ask"), waitFor("approved"), s.charge("a"))
+		s.deploy(s.step("ask"), s.charge("a"))
 		s.cancel()
+		s.requireBlocked(missesCall("signal approved#1"), "ask")
+
+		s.deploy(s.step("ask"), ifHasCall("signal approved#1", waitFor("approved")), s.charge("a"))
+		s.advance(time.Minute)
 		s.requireOutcome("CANCELLED", "ask")
 	})
 }
@@ -776,13 +746,11 @@ func TestActionWithoutARecordIsCancelledAfterACrash(t *testing.T) {
 	})
 }
 
-func TestCancelledRunWithAnActionStillReachesItsPayment(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	withSaga(t, func(_ *testing.T, s *saga) {
-		s.begin(s.charge("a"), s.handWrittenOrder)
-		s.deploy(s.step("check"), s.charge("a"), s.handWrittenOrder)
+func TestCancelledRunMakesItsOwnRefundBeforeItUndoesItsActions(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		s.begin(s.charge("a"), s.payment("pay"), s.orRefund(awaitParcel))
 		s.cancel()
-		s.requireOutcome("CANCELLED", "charge a", "pay", "check", "pay back", "refund a")
+		s.requireOutcome("CANCELLED", "charge a", "pay", "refund", "refund a")
 	})
 }
 
@@ -797,10 +765,10 @@ func TestEngineWithoutAnOpenActionDoesNotCallTheFunction(t *testing.T) {
 		s.cancel()
 		s.requireBlocked(cause, "charge a")
 
-		s.deploy(rejectOrder)
+		s.deploy(s.charge("a"), awaitParcel)
 		s.advance(10 * time.Second)
 
-		s.requireOutcome("FAILED", "charge a", "refund a")
+		s.requireOutcome("CANCELLED", "charge a", "refund a")
 	})
 }
 
@@ -860,16 +828,22 @@ func TestNothingIsHeldAfterACrashAndADeployThatHidesAllActions(t *testing.T) {
 	crashes := 0
 	mongostoretest.CrashAfterEachWrite(t, func(tb testing.TB, mc *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
 		e := storetest.NewEngine(tb, storetest.New(tb, mc, mongostore.Config{Database: db, Clock: clock}), flow.Options{})
-		s, fn := trial, rejectOrder
-		if s == nil {
-			s = newSaga(&fixture{t: t})
-			trial, fn = s, inOrder(s.charge("a"), s.charge("b"), s.charge("c"), sleepFor("pack", time.Second), rejectOrder)
+		var rollbackAt time.Time
+		if trial == nil {
+			trial = newSaga(&fixture{t: t})
 			tb.Cleanup(func() { trial = nil })
 		} else {
 			crashes++
+			rollbackAt = clock.Now().Add(2 * time.Minute)
 		}
+		s := trial
 		s.registerAction(e)
-		w := registerProcedure(e, "w", fn)
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			if clock.Now().Before(rollbackAt) {
+				return errOrderRejected
+			}
+			return inOrder(s.charge("a"), s.charge("b"), s.charge("c"), sleepFor("pack", time.Second), rejectOrder)(c)
+		})
 		return mongostoretest.App{
 			Relays: []mongostoretest.Relay{e},
 			Steps:  []func(context.Context) error{func(ctx context.Context) error { _, err := w.Start(ctx, "r", 0); return err }},
@@ -1002,7 +976,7 @@ func TestStoredRunContinuesToUndo(t *testing.T) {
 }
 
 func TestActionRecordWithAnotherKindOfNameIsDamage(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("mail"), awaitParcel)
 		_, err := s.client.Database(s.db).Collection("flow_checkpoints").UpdateOne(s.ctx(),
 			bson.M{"_id.run": "r", "_id.name": "step mail"}, bson.M{"$set": bson.M{"kind": "action", "action": "charge"}})

@@ -32,7 +32,9 @@ type activation struct {
 	initial *run // the run as the activation first loaded it; never changed
 	beganAt time.Time
 
-	hasDeletedOrphans bool // deleteOrphans has succeeded; set before any branch starts
+	// These fields are set before any branch starts.
+	hasDeletedOrphans bool   // deleteOrphans has succeeded
+	check             dryRun // the dry run that has preceded this replay; zero if there was none
 
 	// These parts have locks of their own.
 	history          *runlog.History
@@ -41,31 +43,29 @@ type activation struct {
 	stream           *runlog.Writer
 	syncer           runSyncer
 	transactionSlots transactionSlots
-	values           *valueChecker // finds stored JSON members that decoding would lose; nil if that check is off
 
 	// The parts below share stateMu, so that a commit stores their states as of one instant.
-	stateMu       sync.Mutex
-	failure       error // the first bug or other reason that stops all branches
-	labels        map[string]string
-	branches      branchSet
-	calls         callTable
-	position      replayPosition
-	clean         cleanState
-	signals       signalState
-	publisher     publisher
-	tickets       ticketChanges
-	children      childSet
-	maps          mapStates
-	attempts      attemptLog
-	interruptions interruptions
-	dryRuns       dryRunner
+	stateMu        sync.Mutex
+	failure        error // the first bug or other reason that stops all branches
+	labels         map[string]string
+	branches       branchSet
+	calls          callTable
+	usedNames      map[string]bool // the calls that the function has reached
+	clean          cleanState
+	signals        signalState
+	publisher      publisher
+	tickets        ticketChanges
+	children       childSet
+	maps           mapStates
+	attempts       attemptLog
+	interruptions  interruptions
+	dryRun         *dryRun           // nil unless this activation is a dry run
+	unreachedCalls []string          // the stored calls that mustRepeatDroppedCall has not yet found in usedNames
+	callsAhead     branchPathsByCall // the entries of check.reached that blockIfCallIsAhead has not yet found in usedNames
 }
 
 func (e *Engine) newActivation(ctx context.Context) *activation {
 	a := &activation{Engine: e, ctx: ctx, beganAt: time.Now()}
-	if e.opts.Strict {
-		a.values = new(valueChecker)
-	}
 	a.branches = newBranchSet(ctx, &a.stateMu)
 	a.calls.mu = &a.stateMu
 	a.clean.mu = &a.stateMu
@@ -73,11 +73,9 @@ func (e *Engine) newActivation(ctx context.Context) *activation {
 	a.view.activation = a
 	a.pipeline.activation = a
 	a.syncer.activation = a
-	a.position.activation = a
 	a.signals.activation = a
 	a.tickets.activation = a
 	a.children.activation = a
-	a.dryRuns.activation = a
 	a.publisher.activation = a
 	return a
 }
@@ -108,10 +106,9 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	if err := a.cancelIfParentEnded(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	if err := a.checkIfStrict(); err != nil {
+	if err := a.checkStoredCalls(); err != nil {
 		return ignoreErrRunEnded(err)
 	}
-	a.dryRuns.planIfCancelled()
 	err := a.executeAndCommit()
 	a.children.cancelAllIfRunEndedOrCancelled(err)
 	if err == nil {
@@ -138,7 +135,7 @@ func (a *activation) executeAndCommit() error {
 		return ignoreErrRunEnded(err)
 	}
 	stopWatching := a.startWatcher()
-	o := a.execute()
+	o := a.blockIfExceptionIsUnreached(a.execute())
 	stopWatching()
 	a.syncer.stop()
 	if err := a.pipeline.close(); err != nil {
@@ -206,11 +203,8 @@ func isClosed(c <-chan struct{}) bool {
 func (a *activation) recordNewCheckpoint(cp *checkpoint) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	// Add returns false for a checkpoint that is already in the history, which must not be counted twice. The exception is an awaited child's
-	// result, which can be in the history before it has been counted.
-	if wasAwaited := a.children.endWaitLocked(cp.Name); a.history.Add(cp) || wasAwaited {
-		a.position.countNewCheckpointLocked()
-	}
+	delete(a.children.awaitedResults, cp.Name)
+	a.history.Add(cp)
 	a.calls.noteCheckpointLocked(cp)
 }
 
@@ -278,14 +272,15 @@ func (a *activation) loadState() (err error) {
 func (a *activation) restoreStateFromRun() {
 	a.labels = maps.Clone(a.initial.Labels)
 	a.calls.restore(a.initial.Calls, a.history)
-	a.position.restore(a.calls.byName)
+	a.usedNames = make(map[string]bool, a.history.Count())
 	a.attempts = attemptLog{activation: a, failed: a.initial.FailedAttempts}
 	a.stream = a.streams.NewWriter(a, a.generationID(), a.initial.Stream, a.beganAt, a.clean.beganClean)
 }
 
 // execute calls the run's function, and then undoes its actions if necessary. It waits until that work has ended or stopped.
 func (a *activation) execute() outcome {
-	if err := cmp.Or(a.checkUnresolvedSteps(), a.dryRuns.strictBug, a.checkRegistrations(), a.checkOpenActions()); err != nil {
+	err := cmp.Or(a.checkUnresolvedSteps(), a.check.bug, a.checkRegistrations(), a.checkOpenActions())
+	if err != nil {
 		a.Fail(err)
 		return outcome{}
 	}
@@ -297,11 +292,11 @@ func (a *activation) execute() outcome {
 		result, err := a.workflowsByName[a.initial.DefinitionID](root, a.initial.Input)
 		root.log.writeUndecided()
 		root.checkVersionOnFirstCall()
-		hasSucceeded := err == nil || asContinueAsNew(err) != nil
-		a.locked(func() { a.publisher.releaseLocked(hasSucceeded) })
+		root.blockIfCallIsAhead()
+		a.locked(a.publisher.releaseLocked)
 		return root.newOutcome(result, err)
 	})
-	if !o.returned || !a.history.HasActions() || a.dryRuns.isStrictCheck {
+	if !o.returned || !a.history.HasActions() || a.isDryRun() && a.dryRun.precedesReplay {
 		return o
 	}
 	return a.runRootBranch(func(root *Context) outcome { return root.resolveOpenActions(o) })
@@ -329,7 +324,8 @@ func (a *activation) checkRegistrations() error {
 	}
 	for _, action := range a.actions() {
 		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
-			const format = "action %q of step %q is not registered in this engine; if it was renamed, register it under both names"
+			const format = "action %q of step %q is not registered in this engine\n" +
+				"Keep it registered under that name, with its old functions, until these runs have finished."
 			return &bugError{fmt.Sprintf(format, action.Action, action.Step), true}
 		}
 	}

@@ -212,9 +212,9 @@ func TestRunStopsFailingWhenItsStepIsGone(t *testing.T) {
 			require.NoError(f.t, e.Cancel(f.ctx(), "r"))
 			f.drain(e)
 		},
-		"RemovedByADeploy": func(f *fixture, _ *flow.Engine) {
+		"EmptiedByADeploy": func(f *fixture, _ *flow.Engine) {
 			e := f.engine(flow.Options{})
-			registerProcedure(e, "w", func(c *flow.Context) error { return awaitBareSignal(c, "never") })
+			registerProcedure(e, "w", inOrder(ifHasCall("step s", new(stepJournal).step("s")), waitFor("never")))
 			f.clock.RunFor(f.t, time.Minute, e)
 		},
 	} {

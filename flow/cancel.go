@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -16,7 +15,7 @@ import (
 )
 
 // Cancellation returns when the run was first cancelled, by the canceller's Config.Clock, or the deadline of StartOptions.Timeout if that
-// is earlier. reason is empty unless Engine.CancelWith has cancelled the run. A child of StartChild inherits both from its parent. The
+// is earlier. reason is empty unless Engine.CancelWith has cancelled the run. An attached child inherits both from its parent. The
 // results are zero until a call of this branch has returned ErrCancelled, so they are the same on every replay.
 //
 // An older run may be stored without these details. Then reason is empty, and at may be inexact.
@@ -24,7 +23,7 @@ func (c *Context) Cancellation() (at time.Time, reason string) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
 	var cause cancellation
-	if a := c.activation; c.sawCancel && a.dryRuns.isActive() {
+	if a := c.activation; c.sawCancel && a.isDryRun() {
 		cause = a.cancellationOf(a.initial)
 	} else if c.sawCancel {
 		c.stopIf(a.commitTimeout(a.view.latest().pendingDeadline())) // a child with a faster clock can report the deadline first
@@ -69,17 +68,13 @@ func (r *run) markCancelled(at time.Time, reason string) {
 	r.Cancelled = cause
 }
 
-// mustCancelBefore reports whether the named wait must return ErrCancelled instead of the signal s, because the cancellation arrived first.
-// Without this rule, a run that is cancelled and then approved would see the cancellation if a worker was free in between, but the approval
-// if all workers were busy.
-func (c *Context) mustCancelBefore(r *run, s signal, name string) bool {
-	return c.activation.opts.Strict && !c.activation.signals.precedesCancellation(r, s) && c.mustCancel(r, name)
-}
-
-// mustCancel reports whether the current call should return ErrCancelled. A call that a deploy has inserted before a completed step is not
-// cancelled. Otherwise the workflow function would return before it replays that step, and would never undo the step's effect.
-func (c *Context) mustCancel(r *run, name string) bool {
-	return r.Cancel && !c.sawCancel && !c.activation.dryRuns.precedesCheckpoint(c, name)
+// mustCancel reports whether the current call should return ErrCancelled.
+func (c *Context) mustCancel(r *run) bool {
+	if !r.Cancel || c.sawCancel {
+		return false
+	}
+	c.blockIfCallIsAhead()
+	return true
 }
 
 // receiveCancel records that the named call returns ErrCancelled. No later call of the branch does, because that could skip a refund.
@@ -121,70 +116,6 @@ func withoutRepeatedCancel(message string) string {
 		isReported = isReported || isCancel
 	}
 	return strings.Join(kept, "\n")
-}
-
-// This section builds the errors that block a cancelled run whose replay cannot reach its checkpoints. The workflow function may have to
-// undo those calls. An error names a rewind as the cause if all those checkpoints are exceptions of the rewind (calls that it was asked to
-// keep), and otherwise a deploy.
-
-const terminateByHand = "If the run has effects that need undoing, undo them by hand. Then terminate the run."
-
-// keptCallsAhead returns the names of the checkpoints that the dry run d has missed, oldest first. It returns nil unless all of them are
-// exceptions of a rewind that no replay has reached since. d must be a dry run that invented no results.
-func (a *activation) keptCallsAhead(d dryRun) []string {
-	ahead := slices.DeleteFunc(slices.Collect(maps.Keys(a.history.All())), d.reached.has)
-	isExcepted := a.initial.unreachedExceptions()
-	if slices.ContainsFunc(ahead, func(name string) bool { return !isExcepted[a.initial.currentCall(name)] }) {
-		return nil
-	}
-	slices.SortFunc(ahead, a.compareAge)
-	return ahead
-}
-
-// rewindBug returns the error for a cancelled run that cannot get past the call named by obstacle. It returns nil unless a rewind is the
-// cause. causes.ParseDifference parses the error's text.
-func (a *activation) rewindBug(obstacle, remedy string) (bug error) {
-	a.locked(func() {
-		ahead := a.dryRuns.keptCallsAhead
-		if i := slices.IndexFunc(ahead, func(name string) bool { return !a.position.usedNames[name] }); i >= 0 {
-			bug = bugf("the run is cancelled, but the rewind to %q has put %q ahead of the kept call %q\n%s",
-				a.initial.CurrentRewind().From, obstacle, ahead[i], remedy)
-		}
-	})
-	return bug
-}
-
-// waitAheadBug returns the error for a wait that precedes stored results. Its signal may never come, so an operator must notice the run.
-func (a *activation) waitAheadBug(w waitCall) error {
-	const remedy = "If the run may execute its steps up to that call, send the signal that it waits for. " +
-		"Otherwise undo its effects by hand, and terminate it."
-	if bug := a.rewindBug(w.name, remedy); bug != nil {
-		return bug
-	}
-	if w.sources != nil {
-		return bugf("the run is cancelled, but a deploy has put %q ahead of stored results; send a signal or remove the call", w.name)
-	}
-	return bugf("the run is cancelled, but a deploy has put the wait for signal %q ahead of stored results; "+
-		"send the signal or remove the wait", w.signalSource.signalName)
-}
-
-// childAheadBug returns the error for a cancelled child whose Wait precedes stored results.
-func (a *activation) childAheadBug(id string) error {
-	if bug := a.rewindBug(runformat.ChildKind.Call(id), terminateByHand); bug != nil {
-		return bug
-	}
-	return bugf("the run is cancelled, but a deploy has put the child %q ahead of stored results; remove the child", id)
-}
-
-// paymentAheadBug returns the error for a payment (a step with its own IgnoreCancel) that a cancelled run would begin only in search of
-// stored results. The text asks the operator to check whether the payment was made, because a crash during a first attempt leaves no
-// record.
-func (a *activation) paymentAheadBug(s *step) error {
-	if bug := a.rewindBug(s.checkpointName, terminateByHand+" Check too that no crashed process has made the payment."); bug != nil {
-		return bug
-	}
-	return bugf("the run is cancelled, but would begin the payment %q in search of calls that a deploy has removed; "+
-		"check that no crashed process has made the payment, and then restore those calls or terminate the run", s.name)
 }
 
 // cleanState tracks whether the run is clean, which means that every attempt that has begun has a stored outcome. If the run was clean when
@@ -251,7 +182,7 @@ func (c *Context) isInterruptibleByCancel(s *step) bool {
 		return false
 	}
 	r := c.activation.view.latest()
-	if c.mustCancel(r, s.checkpointName) {
+	if c.mustCancel(r) {
 		c.activation.interruptions.interruptAttempts(ErrCancelled)
 		return true
 	}

@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
@@ -339,22 +337,12 @@ func TestCancelRepeatsAnOrdinaryStepThatACrashedProcessBeganAfterItsQueue(t *tes
 	})
 }
 
-// A cancellation that arrives during the load makes a branch yield if a sibling has yet to replay its checkpoints.
-func TestYieldDuringABackoffRemembersTheCrash(t *testing.T) {
+func TestCancellationAfterABackoffRemembersTheCrash(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		var attempts atomic.Int32
-		var isArmed, isCancelled atomic.Bool
-		siblingIsStored, hasYielded := make(chan struct{}), make(chan struct{})
-		noteStored, noteYielded := sync.OnceFunc(func() { close(siblingIsStored) }), sync.OnceFunc(func() { close(hasYielded) })
 		failsWhenRepeated := func(c *flow.Context) error {
-			defer func() {
-				if isCancelled.Load() {
-					noteYielded()
-				}
-			}()
-			awaitClosed(f, siblingIsStored)
 			return flow.Do(c, "a", func(context.Context) error {
 				if attempts.Add(1) == 2 {
 					return mongostore.RetryAfter(time.Second, errors.New("outage"))
@@ -362,34 +350,18 @@ func TestYieldDuringABackoffRemembersTheCrash(t *testing.T) {
 				return nil
 			}, mayRepeat)
 		}
-		sibling := func(c *flow.Context) error {
-			if isCancelled.Load() {
-				awaitClosed(f, hasYielded)
-				f.clock.Advance(2 * time.Second) // the backoff ends before the next activation
-			}
-			defer noteStored()
-			return steps.do(c, "x")
-		}
 		crashing := newFreezingProcess(f)
-		// This process crashes before the sibling reaches its wait, which would store "a" if that were already queued.
-		untilCrash := inParallel(inOrder(failsWhenRepeated, steps.repeatable("b", crashing.freeze)), sibling)
+		untilCrash := inOrder(failsWhenRepeated, steps.repeatable("b", crashing.freeze))
 		start(f, registerProcedure(withHeldQueue(crashing.Engine), "w", untilCrash), "r", 0)
 		require.True(t, crashing.drainUntilFrozen(1))
-		client := clientWithCommandHook(f, "find flow_checkpoints", func() {
-			if isArmed.Swap(false) {
-				isCancelled.Store(assert.NoError(t, f.engine(flow.Options{}).Cancel(f.ctx(), "r")))
-			}
-		})
-		e := withHeldQueue(f.engineOn(client, mongostore.Config{Clock: f.clock}, flow.Options{}))
-		registerProcedure(e, "w", inParallel(inOrder(failsWhenRepeated, steps.repeatable("b")), inOrder(sibling, waitFor("go"))))
+		e := engineWith(f, inOrder(failsWhenRepeated, steps.repeatable("b")))
 		f.drain(e)
 		f.requireStatus(e, "r", "RETRYING")
 
-		require.NoError(t, e.Signal(t.Context(), "r", "go", nil, ""))
-		isArmed.Store(true)
+		f.clock.Advance(2 * time.Second)
+		require.NoError(t, e.Cancel(f.ctx(), "r"))
 		f.clock.RunUntilIdle(t, e)
 
-		require.True(t, isCancelled.Load())
 		require.Contains(t, f.checkpoints(e, "r"), "step b: result")
 	})
 }

@@ -338,7 +338,7 @@ func TestRunAndChildGetTheFirstCancellation(t *testing.T) {
 	}
 }
 
-func TestContinueAsNewKeepsOnlyAnUndeliveredCancellation(t *testing.T) {
+func TestContinueAsNewKeepsAnUndeliveredCancellation(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(func(c *flow.Context, generation int) (int, error) {
@@ -350,12 +350,13 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancellation(t *testing.T) {
 		for _, reason := range []string{"\xff", "\x00", strings.Repeat("x", 1025)} {
 			requireInvalidField(t, r.caller.CancelWith(r.ctx(), "r", reason), "reason")
 		}
-		for _, reason := range []string{"first", "second"} {
-			at := r.clock.Now()
-			require.NoError(t, r.caller.CancelWith(r.ctx(), "r", reason))
-			r.clock.RunFor(t, time.Hour, r.e)
-			r.requireCancellation("r", at, reason)
-		}
+		at := r.clock.Now()
+		require.NoError(t, r.caller.CancelWith(r.ctx(), "r", "moved"))
+
+		r.clock.RunFor(t, time.Hour, r.e)
+
+		r.requireCancellation("r", at, "moved")
+		r.requireStatus(r.e, "r", "CANCELLED")
 	})
 }
 
@@ -439,58 +440,6 @@ func TestChildThatCompensatesDoesNotInheritTheCancellation(t *testing.T) {
 		r.clock.RunFor(t, 2*time.Hour, r.e)
 		r.requireCancellation("child", parentEnd, "")
 	})
-}
-
-// besideLongSibling runs branch beside one that stores more checkpoints than a cancellation lets pass.
-func besideLongSibling(branch call) call {
-	sibling := []call{sleepFor("later", time.Second)}
-	for i := range 21 {
-		sibling = append(sibling, new(stepJournal).step(fmt.Sprint(i)))
-	}
-	return func(c *flow.Context) error { return flow.Parallel(c, branch, inOrder(sibling...)) }
-}
-
-// afterCheck returns decline in a dry run, and otherwise calls then.
-func afterCheck(decline error, then call) call {
-	return func(c *flow.Context) error {
-		if got, err := flow.Step(c, "check", func(context.Context) (string, error) { return "ok", nil }); got != "ok" {
-			return errors.Join(err, decline)
-		}
-		return then(c)
-	}
-}
-
-func TestEarlierCheckpointsOfASiblingDoNotPreventARefund(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	fraud := errors.New("fraud")
-	for name, test := range map[string]struct {
-		chargeFailures int64
-		added          call
-		decline        error
-	}{
-		"begun charge":                 {1, inOrder(), fraud},
-		"stored charge":                {0, inOrder(), nil},
-		"stored charge behind a sleep": {0, sleepFor("nap", time.Hour), fraud},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withTransactions(t, func(t *testing.T, f *fixture) {
-				var steps stepJournal
-				charge := failTimes(test.chargeFailures)
-				order := func(c *flow.Context) error {
-					err := flow.Do(c, "charge", charge, flow.StepOptions{IgnoreCancel: true, Backoff: constantBackoff(time.Minute)})
-					return errors.Join(err, awaitBareSignal(c, "shipped"), steps.do(c, "refund"))
-				}
-				f.clock.RunFor(t, 5*time.Second, startCall(f, besideLongSibling(order)))
-				e := deployCall(f, besideLongSibling(inOrder(test.added, afterCheck(test.decline, order))))
-
-				require.NoError(t, e.Cancel(t.Context(), "run"))
-				f.clock.RunFor(t, time.Minute, e)
-
-				require.Equal(t, []string{"refund"}, steps.all())
-				f.requireStatus(e, "run", "CANCELLED")
-			})
-		})
-	}
 }
 
 // effectLog records the steps that have had an effect.
@@ -796,11 +745,11 @@ func TestDeadlineCountsFromAtAndSurvivesCrashesAndContinueAsNew(t *testing.T) {
 	})
 }
 
-func TestRunThatContinuesAfterItsTimeoutHasNoDeadline(t *testing.T) {
+func TestContinueAsNewAfterATimeoutEndsTheRun(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
-		startWith(f, flow.Register(e, "w", func(c *flow.Context, generation int) (int, error) {
+		run := startWith(f, flow.Register(e, "w", func(c *flow.Context, generation int) (int, error) {
 			if err := awaitBareSignal(c, "go"); generation > 0 {
 				return 0, err
 			}
@@ -809,10 +758,7 @@ func TestRunThatContinuesAfterItsTimeoutHasNoDeadline(t *testing.T) {
 
 		f.clock.RunFor(t, 3*time.Hour, e)
 
-		requireWaitsFor(f, e, "r", "signal go#1")
-		require.NoError(t, e.Cancel(f.ctx(), "r"))
-		f.drain(e)
-		require.Equal(t, "flow: cancelled", f.describe(e, "r").Summary.Outcome)
+		requireTimedOut(f, e, "r", run)
 	})
 }
 
@@ -999,22 +945,6 @@ func TestCancelAfterACrashCallsAnInterruptibleStepWithAnEndedContext(t *testing.
 
 		require.Equal(t, []error{flow.ErrCancelled}, causes)
 		f.requireStatus(e, "run", "CANCELLED")
-	})
-}
-
-func TestCancelDoesNotInterruptAStepThatADeployPutBeforeAStoredResult(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		f.drain(startCall(f, steps.order(waitFor("shipped"))))
-		e := deployCall(f, inOrder(func(c *flow.Context) error {
-			return flow.Do(c, "check", func(ctx context.Context) error { return ctx.Err() }, interruptible)
-		}, steps.order(waitFor("shipped"))))
-		require.NoError(t, e.Cancel(f.ctx(), "run"))
-
-		f.drain(e)
-
-		require.Equal(t, []string{"charge", "refund"}, steps.all())
 	})
 }
 

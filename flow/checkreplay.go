@@ -20,10 +20,10 @@ import (
 // does not need Run. The function's code outside steps does run.
 //
 // Returns ErrConflict, which names the calls or the field and the remedies, in these cases:
-//   - A bug would block the run, or this engine is Strict and would block it for a stored call or value. Unread signals are not checked.
+//   - A bug would block the run, or a stored value would lose a field, or an action would get another input.
 //   - The replay misses a checkpoint, a step that has begun, or a call at which the run waits. That happens after such a call was renamed
 //     or removed, or another was added before it.
-//   - A stored value would lose a field, with or without Options.Strict.
+//   - An unread signal would hold a wait that the run has come to, because it cannot be read or has an unexpected name.
 //
 // For further conflicts and the limits of the check, see docs/flow-reference.md#conflicts-of-checkreplay.
 //
@@ -48,7 +48,7 @@ func (e *Engine) CheckReplay(ctx context.Context, id string) error {
 	return second.conflictError()
 }
 
-// replayReport is the result of a dry run that guesses nothing.
+// replayReport is the result of a dry run.
 type replayReport struct {
 	id        generationID
 	failure   error
@@ -70,23 +70,18 @@ func (e *Engine) dryRunStoredRun(ctx context.Context, id string) (replayReport, 
 
 // checkLoadedRun compares the function with the activation's run and history. It reads nothing from the server.
 func (a *activation) checkLoadedRun() replayReport {
-	a.values = new(valueChecker)
 	if a.initial.IsUndoing() {
 		a.failOnPanic(func() { a.Fail(cmp.Or(a.checkRegistrations(), a.checkOpenActions())) })
 		return replayReport{id: a.generationID(), failure: a.failure}
 	}
-	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done()})
-	report := replayReport{id: a.generationID(), failure: d.activationFailure, end: d.describeEnd(), remedy: addedWaitRemedy}
+	d := a.runDry(dryRunOptions{})
+	report := replayReport{id: a.generationID(), failure: d.bug, end: d.describeEnd(), remedy: addedWaitRemedy}
 	// The calls of a schedule's own run are not compared. The name of its sleep contains the next scheduled time, which jitter or a deploy
 	// may change. That is no conflict, because engines wake the schedule to apply such a change.
 	if report.failure != nil || runformat.IsSchedule(a.initial.ID, a.initial.DefinitionID) {
 		return report
 	}
-	// Without Strict, a run continues past a wait that an earlier deploy has removed, but the wait's entry stays in Calls. That stale entry is
-	// no conflict, so a wait without a checkpoint counts only if it is still pending. The loop below adds those waits.
-	calls := slices.DeleteFunc(a.storedCalls(), func(name string) bool {
-		return !a.opts.Strict && isWaitName(name) && a.history.Get(name) == nil
-	})
+	calls := a.storedCalls()
 	for name, call := range a.initial.Calls { // the replay must reach each pending call, or the run would not wake for a renamed signal
 		if call.Pending && a.history.Get(cmp.Or(call.Select, name)) == nil {
 			calls = append(calls, name)
@@ -98,7 +93,9 @@ func (a *activation) checkLoadedRun() replayReport {
 	}
 	report.unreached = a.missedCalls(d, append(calls, missing...))
 	if len(report.unreached) > 0 {
-		report.remedy = a.remedyForMissedCall(d, slices.MinFunc(report.unreached, a.compareAge))
+		report.remedy = a.remedyForMissedCalls(d, report.unreached)
+	} else {
+		report.failure = d.heldWaitBug
 	}
 	return report
 }
@@ -200,7 +197,7 @@ func asListItem(name string) string { return ", " + name + ", " }
 // that the dry run lacks. added lists the dry run's waits, of any kind, that the run lacks. hasStoredAllWaits must be true.
 func (a *activation) compareWaits() (missing, added []string) {
 	r := a.initial
-	d := a.dryRuns.runDry(dryRunOptions{abort: a.ctx.Done(), beginsClean: true})
+	d := a.runDry(dryRunOptions{beginsClean: true})
 	waits := d.waits()
 	for _, t := range r.Tickets {
 		if isStepTicket(t) && !waits[t.Call] && a.history.Get(t.Call) == nil {

@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -66,20 +67,22 @@ func snapshotFields(f *fixture, e *flow.Engine, id string) (fields map[string]an
 	return fields
 }
 
-func TestDeployMayAddRemoveReorderAndRenameSteps(t *testing.T) {
+func TestDeployMayReorderStoredStepsAndChangeLaterOnes(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var executed stepLog
-		version := func(names ...string) func(*flow.Context) (int, error) {
+		version := func(beforePause []string, afterPause ...string) func(*flow.Context) (int, error) {
 			return func(c *flow.Context) (int, error) {
-				executed.do(c, names...)
-				return 0, flow.Sleep(c, "pause", time.Hour)
+				executed.do(c, beforePause...)
+				err := flow.Sleep(c, "pause", time.Hour)
+				executed.do(c, afterPause...)
+				return 0, err
 			}
 		}
-		old, _ := startFunc(f, version("first", "second", "removed", "old name"))
+		old, _ := startFunc(f, version([]string{"first", "second"}, "removed", "old name"))
 		f.drain(old)
 
 		executed = nil
-		f.clock.RunUntilIdle(t, deployFunc(f, version("added", "second", "first", "new name")))
+		f.clock.RunUntilIdle(t, deployFunc(f, version([]string{"second", "first"}, "added", "new name")))
 
 		f.requireStatus(old, "run", "DONE")
 		require.Equal(t, stepLog{"added", "new name"}, executed)
@@ -105,6 +108,7 @@ func TestCheckpointThatNoLongerDecodesBlocksUntilRollback(t *testing.T) {
 				executed = append(executed, "charge again")
 				return 1, nil
 			})
+			err = errors.Join(err, flow.Sleep(c, "pause", time.Hour)) // a missed sleep would block the run for another reason
 			if err != nil {
 				executed.do(c, "refund")
 			}
@@ -233,8 +237,8 @@ func TestCheckReplayNamesEachChangedWait(t *testing.T) {
 			"wait after step": {trial, inParallel(trial, inOrder(new(stepJournal).step("ask"), other)), "", "step ask"},
 			"added signal":    {j.selects(true, "a"), j.selects(true, "a", "b"), "", "select s: signal b"},
 			"added source":    {j.selects(false, "a"), j.selects(true, "a"), "", "child added source/c"},
-			"removed source":  {j.selects(true, "a"), j.selects(false, "a"), "child removed source/c", ""},
-			"removed Wait":    {awaitsChild(j.child, "c"), startsChild(j.child, "c"), "child c", ""},
+			"removed source":  {j.selects(true, "a"), j.selects(false, "a"), "select s: child removed source/c", ""},
+			"removed Wait":    {awaitsChild(j.child, "c"), startsChild(j.child, "c"), `Child.Wait", "child c`, ""},
 			"removed Ticket":  {awaitsSlot("a"), new(stepJournal).step("a"), "limit l", ""},
 			"slot":            {awaitsSlot("a"), awaitsSlot("b"), "step a", "step b"},
 		} {
@@ -248,7 +252,7 @@ func TestCheckReplayNamesEachChangedWait(t *testing.T) {
 				for phrase, name := range map[string]string{"does not reach ": test.removed, "does not wait for ": test.added} {
 					conflict, _, _ := strings.Cut(err.Error(), "\n")
 					_, rest, _ := strings.Cut(conflict, phrase)
-					names, _, _ := strings.Cut(rest, ";")
+					names, _, _ := strings.Cut(strings.TrimPrefix(rest, "the stored call "), ";")
 					assert.Equal(t, name, strings.Trim(names, `"`), "%v", err)
 				}
 			}
@@ -264,7 +268,11 @@ func TestCheckReplayAcceptsUnchangedCodeInEachState(t *testing.T) {
 		}
 		waits := inParallel(sleepsInMap(2), retries, awaitsSlot("slot"), inOrder(j.selects(true, "a"), waitFor("b")),
 			startsChild(j.child, "Doe"), awaitsChild(j.child, "Doe, Jo"))
-		j.suspend(f, "run", func(c *flow.Context) error { _ = waits(c); return flow.Sleep(c, "undo", time.Hour) })
+		j.suspend(f, "run", func(c *flow.Context) error {
+			c.ExpectSignals("unawaited")
+			_ = waits(c)
+			return flow.Sleep(c, "undo", time.Hour)
+		})
 		enqueue(f, j.job, "queued", "", 0)
 		_, err := j.job.Start(f.ctx(), "delayed", 0, flow.StartOptions{At: f.clock.Now().AddDate(1, 0, 0)})
 		require.NoError(t, err)

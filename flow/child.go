@@ -19,7 +19,11 @@ import (
 
 // RunChild starts a run of w with the given ID, suspends until it has finished, and returns its result. w may
 // belong to the engine of another queue of the same store. Run IDs are unique in a queue, so take id from
-// Context.ChildID. Unlike a child of StartChild, it is not cancelled with its parent.
+// Context.ChildID.
+//
+// If a cancellation could undo an action, the child is attached as in StartChild, and RunChild waits as Child.Wait does. That is assumed
+// if the run has begun an action or is itself attached, and in a branch if the engine has any action. Otherwise the child is not cancelled
+// with its parent.
 //
 // Returns a *StepError if the child does not end DONE, or if id belongs to a run that this call did not start. The
 // only other error is ErrCancelled.
@@ -71,13 +75,14 @@ func startOrReplayChild[In, Out any](
 	} else {
 		ch.resultCallName, result = c.markChildResultsReached(id, resumes)
 	}
+	attaches := o != nil || c.mayUndoAction()
 	switch {
 	case started != nil:
 	case result != nil: // the child finished, but a crash lost its start checkpoint; avoid startChild, which would rerun a deleted child
 		started = &checkpoint{Name: runformat.ChildStartKind.Call(id), Kind: runlog.KindResult, Attempts: 1}
 		started.At = result.At.Add(-result.Duration)
 		started.Seq = result.Seq - 1
-		if o != nil {
+		if attaches {
 			started.Data.JSON = attachedChildMarker
 		}
 		started = c.storeCheckpoint(c.addOrigin(started))
@@ -90,11 +95,18 @@ func startOrReplayChild[In, Out any](
 			r.applyOptions(*o)
 		}
 		c.log.addUndecided(lines...)
-		started = c.startChild(w.engine.queue, r, o != nil)
+		started = c.startChild(w.engine.queue, r, attaches)
 	}
 	ch.startedAt = started.At
 	ch.isAttached = started.Data.JSON == attachedChildMarker
 	return ch, result, c.deliverCheckpointError(started, id)
+}
+
+// mayUndoAction reports whether a cancellation could make this run or an ancestor undo an action, such as the charge for an order that a
+// child goes on to ship. Another branch may begin its action later.
+func (c *Context) mayUndoAction() bool {
+	a := c.activation
+	return a.history.HasActions() || a.initial.Parent.Attached || len(c.path) > 0 && len(a.actionsByName) > 0
 }
 
 // startChild creates the child run, and stores a checkpoint of its start. Unlike a step it has no backoff of its own: a
@@ -107,7 +119,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	for mayBegin := false; !mayBegin; {
 		changed := a.branches.nextChangeChannel()
 		r := c.recentRun(time.Time{})
-		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r, cp.Name) {
+		if state, _ := a.calls.stateOrNew(cp.Name, a.now); state.Cancelled || c.cancelGuard.allowsCancel() && c.mustCancel(r) {
 			if state.Cancelled { // drop the log lines, which the activation that stored this state has written
 				c.log.takeUndecided()
 			}
@@ -190,7 +202,7 @@ func StartChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In,
 	if err != nil {
 		return nil, err
 	}
-	if c.activation.values != nil && result != nil && result.Kind == runlog.KindResult { // a dry run may stop before it reaches Wait
+	if c.activation.isDryRun() && result != nil && result.Kind == runlog.KindResult { // it may stop before it reaches Wait
 		_, err = decodeCheckpoint[Out](c.activation, result)
 		c.stopIf(err)
 	}
@@ -220,7 +232,7 @@ func (ch *Child[Out]) source() source {
 	return source{child: &ch.child}
 }
 
-// attachedChildMarker is the value of a child's start checkpoint if StartChild, and not RunChild, has started the child.
+// attachedChildMarker is the value of a child's start checkpoint if the child is attached, so that it is cancelled with its parent.
 const attachedChildMarker = `"attached"`
 
 func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
@@ -235,7 +247,7 @@ func (s *childSet) validateOptions(e *Engine, o StartOptions) error {
 }
 
 // markChildResultsReached marks a child's result checkpoints as reached, and returns the latest one or nil. StartChild calls it, because
-// Child.Wait may come much later, and a cancellation is delayed for as long as the replay has not reached every stored checkpoint.
+// Child.Wait may come much later, and the dry run must reach every checkpoint.
 func (c *Context) markChildResultsReached(id string, resumes int) (name string, cp *checkpoint) {
 	for n := range resumes + 1 {
 		name = runformat.ChildCall(id, n)
@@ -258,7 +270,7 @@ func (s *childSet) attach(c *Context, q *queue, child *run) {
 	r := c.recentRun(time.Time{})
 	link := &child.Parent
 	link.Attached = true
-	link.Compensates = c.sawCancel || r.Cancel && !c.mustCancel(r, runformat.ChildStartKind.Call(child.ID))
+	link.Compensates = c.sawCancel
 	if !link.Compensates {
 		link.Deadline = r.pendingDeadline()
 	}
@@ -273,13 +285,8 @@ func (s *childSet) replayOrAwaitResult(c *Context, ch childRef) *checkpoint {
 	c.flushPipeline()
 	cp := a.history.Get(ch.resultCallName)
 	if cp == nil {
-		cp = c.handleMissingCheckpoint(ch.resultCallName)
-	}
-	if cp == nil {
+		c.handleMissingCheckpoint(ch.resultCallName)
 		cp = c.awaitChild(ch)
-	}
-	if cp.Kind == runlog.KindCancelled && ch.isAttached && !c.sawCancel {
-		return a.dryRuns.resolveWaitForCancelledChild(c, ch, cp)
 	}
 	return cp
 }
@@ -317,13 +324,6 @@ type childSet struct {
 
 func (s *childSet) applyLocked(r *run) {
 	r.ChildrenCancelled = r.ChildrenCancelled || s.hasCancelledAll.Load()
-}
-
-// endWaitLocked notes that the named checkpoint exists, and reports whether it is a child's result that was missing until now.
-func (s *childSet) endWaitLocked(name string) (wasAwaited bool) {
-	_, wasAwaited = s.awaitedResults[name]
-	delete(s.awaitedResults, name)
-	return wasAwaited
 }
 
 // awaitedChild is a child whose result the activation has found missing.
@@ -366,8 +366,8 @@ func (s *childSet) pendingCallsLocked() (children []Pending) {
 	return children
 }
 
-// awaitChild waits for the checkpoint with a child's result. If the parent is cancelled, the wait for a child of RunChild ends at once. A
-// child of StartChild is cancelled too, so the wait for it lasts until it has finished.
+// awaitChild waits for the checkpoint with a child's result. If the parent is cancelled, an attached child is cancelled too, so the
+// wait lasts until it has finished. The wait for any other child ends at once.
 func (c *Context) awaitChild(ch childRef) *checkpoint {
 	a := c.activation
 	name := ch.resultCallName
@@ -388,7 +388,7 @@ func (c *Context) awaitChild(ch childRef) *checkpoint {
 			c.cancelGuard.gotNewCheckpoint()
 			return cp
 		}
-		if !ch.isAttached && c.mustCancel(r, name) {
+		if !ch.isAttached && c.mustCancel(r) {
 			cp := c.storeCheckpoint(c.stampCheckpoint(&checkpoint{Name: name, Kind: runlog.KindCancelled}, ch.startedAt))
 			a.branches.wakeParked() // other branches may wait for this child
 			return cp

@@ -188,39 +188,6 @@ func TestResultOfAChildDoesNotDelayItsParentsCancellation(t *testing.T) {
 	})
 }
 
-func TestChildThatADeployPutBeforeAStoredResultCannotHideIt(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	for _, cancelsFirst := range []bool{true, false} {
-		t.Run(fmt.Sprint("cancels first: ", cancelsFirst), func(t *testing.T) {
-			onAnyServer(t, func(t *testing.T, f *fixture) {
-				var steps stepJournal
-				order := steps.order(waitFor("shipped"))
-				f.drain(startCall(f, order))
-				e := f.engine(flow.Options{})
-				registerProcedure(e, "job", inOrder(awaitsChild(registerUndoingChild(e, new(stepJournal)), "check"), order))
-				if !cancelsFirst {
-					require.NoError(t, e.Signal(f.ctx(), "run", "shipped", 1, "")) // only wakes the run
-					patchSnapshot(f, e, "run", func(fields map[string]any) { delete(fields, "signals") })
-					f.drain(e)
-				}
-				require.NoError(t, e.Cancel(f.ctx(), "run"))
-				f.drain(e)
-
-				if cancelsFirst {
-					require.NoError(t, e.Signal(f.ctx(), "check", "go", 1, ""))
-				} else {
-					requireBlockedBy(f, e, "run", `a deploy has put the child "check" ahead of stored results`)
-					e = deployCall(f, order)
-				}
-				f.clock.RunFor(t, time.Minute, e)
-
-				f.requireStatus(e, "run", "CANCELLED")
-				require.Equal(t, []string{"charge", "refund"}, steps.all())
-			})
-		})
-	}
-}
-
 func TestChildrenStopAlthoughTheyHoldAllWorkers(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	for name, stop := range map[string]func(*fixture, *flow.Engine) error{
@@ -342,5 +309,47 @@ func TestEndOfAGenerationReadsFewChildren(t *testing.T) {
 		plan, err := f.client.Database(f.db).RunCommand(f.ctx(), explain).Raw()
 		require.NoError(t, err)
 		require.Less(t, plan.Lookup("executionStats", "totalDocsExamined").AsInt64(), int64(10), "%v", command)
+	})
+}
+
+func TestChildDoesNotShipAnOrderThatIsRefunded(t *testing.T) {
+	type shape = func(s *rewindSaga, e *flow.Engine, ship call) call
+	rewindVariants(t, map[string]shape{
+		"grandchild": func(s *rewindSaga, e *flow.Engine, ship call) call {
+			return inOrder(s.charge("a"), s.child(e, "middle", ship))
+		},
+		"beside the action": func(s *rewindSaga, _ *flow.Engine, ship call) call {
+			return inParallel(ship, inOrder(sleepFor("quote", time.Minute), s.charge("a")))
+		},
+	}, func(_ *testing.T, s *rewindSaga, code shape) {
+		e := s.newEngine()
+		s.beginOn(e, code(s, e, s.child(e, "c", sleepFor("pack", time.Hour), s.step("ship"))))
+		s.advance(time.Minute)
+
+		s.cancel()
+		s.advance(time.Hour)
+
+		s.requireOutcome("CANCELLED", "charge a", "refund a")
+	})
+}
+
+func TestChildOfRunChildIsCancelledIfItsParentWouldUndoAnAction(t *testing.T) {
+	type ending struct {
+		child           call
+		status, childIs string
+		effects         []string
+	}
+	shipsAnyway := func(c *flow.Context) error { _ = awaitParcel(c); return nil }
+	rewindVariants(t, map[string]ending{
+		"child stops":    {awaitParcel, "CANCELLED", "CANCELLED", []string{"charge a", "refund a"}},
+		"child succeeds": {shipsAnyway, "DONE", "DONE", []string{"charge a"}},
+	}, func(_ *testing.T, s *rewindSaga, tc ending) {
+		e := s.newEngine()
+		s.beginOn(e, s.charge("a"), s.child(e, "c", tc.child))
+
+		s.cancel()
+
+		s.requireOutcome(tc.status, tc.effects...)
+		s.requireStatus(e, "c", tc.childIs)
 	})
 }

@@ -591,8 +591,8 @@ func TestResumeKeepsATimeoutThatCancelledAChildWhoseStartHadNoCheckpoint(t *test
 		var isDown atomic.Bool
 		isDown.Store(true)
 		e := f.engine(flow.Options{})
+		opts := flow.StepOptions{IgnoreCancel: true, Backoff: constantBackoff(time.Hour)}
 		charge := func(c *flow.Context) error {
-			opts := flow.StepOptions{IgnoreCancel: true, MaxAttempts: 2, Backoff: constantBackoff(time.Hour)}
 			return flow.Do(c, "charge", func(ctx context.Context) error {
 				if isDown.Load() {
 					return errors.New("down")
@@ -608,6 +608,8 @@ func TestResumeKeepsATimeoutThatCancelledAChildWhoseStartHadNoCheckpoint(t *test
 		checkpoints := f.client.Database(f.db).Collection("flow_checkpoints")
 		_, err = checkpoints.DeleteOne(f.ctx(), bson.M{"_id.run": "run", "_id.name": "start release the stock"}) // as after a crash
 		require.NoError(t, err)
+		patchSnapshot(f, e, "run", func(run map[string]any) { delete(run, "calls") }) // that crash precedes the first attempt
+		opts.MaxAttempts = 1
 		f.clock.Advance(time.Hour)
 		f.drain(e)
 		_, err = e.Store().Resume(f.ctx(), "run")
@@ -820,30 +822,38 @@ func TestEndOfARunExaminesOnlyUnfinishedChildren(t *testing.T) {
 	})
 }
 
-// failParentWhileItsChildWaits leaves "r" FAILED at a step that a deploy has added, and "c" DONE.
-func failParentWhileItsChildWaits(f *fixture) (*flow.Engine, *flow.Handle[int]) {
-	deploy := func(added call) (*flow.Engine, *flow.Workflow[int, int]) {
+// failParentWhileItsChildWaits leaves "r" FAILED at an added step, and "c" DONE. Only an older run can have failed before a stored call,
+// so the calls are hidden while the step fails. The code of the returned engine reaches them again.
+func failParentWhileItsChildWaits(f *fixture) *flow.Engine {
+	deploy := func(added call) (*flow.Engine, intWorkflow) {
 		e := f.engine(flow.Options{})
-		child := flow.Register(e, "child", func(c *flow.Context, _ int) (int, error) { return 42, flow.Sleep(c, "work", time.Hour) })
-		return e, flow.Register(e, "parent", func(c *flow.Context, _ int) (n int, err error) {
-			if err := added(c); err != nil {
-				return 0, err
-			}
-			return n, flow.Parallel(c, sleepFor("wake", time.Minute), func(c *flow.Context) (err error) {
-				n, err = flow.RunChild(c, child, "c", 0)
-				return err
-			})
-		})
+		child := registerProcedure(e, "child", sleepFor("work", time.Hour))
+		return e, registerProcedure(e, "parent", inParallel(added, func(c *flow.Context) error {
+			_, err := flow.RunChild(c, child, "c", 0)
+			return err
+		}))
 	}
-	old, w := deploy(inOrder())
+	old, w := deploy(sleepFor("wake", time.Minute))
 	start(f, w, "r", 0)
 	f.drain(old)
+
+	checkpoints := f.client.Database(f.db).Collection("flow_checkpoints")
+	childStart, err := checkpoints.FindOneAndDelete(f.ctx(), bson.M{"_id.name": "start c"}).Raw()
+	require.NoError(f.t, err)
+	patchSnapshot(f, old, "r", func(run map[string]any) { delete(run, "calls") })
 	flaky := failTimes(1)
-	e, w := deploy(func(c *flow.Context) error { return flow.Do(c, "added", flaky, flow.StepOptions{MaxAttempts: 1}) })
+	added := func(c *flow.Context) error { return flow.Do(c, "added", flaky, flow.StepOptions{MaxAttempts: 1}) }
+	failing := f.engine(flow.Options{})
+	registerProcedure(failing, "parent", added)
+	f.clock.RunFor(f.t, time.Minute, failing)
+	f.requireStatus(failing, "r", "FAILED")
+	_, err = checkpoints.InsertOne(f.ctx(), childStart)
+	require.NoError(f.t, err)
+
+	e, _ := deploy(added)
 	f.clock.RunUntilIdle(f.t, e)
-	f.requireStatus(e, "r", "FAILED")
 	f.requireStatus(e, "c", "DONE")
-	return e, w.Handle("r")
+	return e
 }
 
 func TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile(t *testing.T) {
@@ -854,7 +864,7 @@ func TestResumedParentGetsTheResultOfAChildThatFinishedMeanwhile(t *testing.T) {
 	}{{false, false, "DONE"}, {true, false, "DONE"}, {false, true, "DONE"}, {true, true, "FAILED"}} {
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
 			withTransactions(t, func(t *testing.T, f *fixture) {
-				e, _ := failParentWhileItsChildWaits(f)
+				e := failParentWhileItsChildWaits(f)
 				if test.deletesChild {
 					require.NoError(t, e.Delete(t.Context(), "c"))
 				}
@@ -1073,8 +1083,8 @@ func TestStaleReadOfItsParentDoesNotCancelAChild(t *testing.T) {
 func TestChildrenThatEndTogetherDoNotConflictOnTheirParent(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const children = 32
-		e := f.engine(flow.Options{Strict: true})
-		worker, rec := engineWithRecorder(f, flow.Options{Queue: "children", Strict: true})
+		e := f.engine(flow.Options{})
+		worker, rec := engineWithRecorder(f, flow.Options{Queue: "children"})
 		child := flow.Register(worker, "child", func(_ *flow.Context, n int) (int, error) { return n, nil })
 		parent := start(f, flow.Register(e, "parent", func(c *flow.Context, _ int) (sum int, _ error) {
 			results, err := flow.Map(c, "all", make([]int, children), children, func(c *flow.Context, i, _ int) (int, error) {

@@ -25,8 +25,8 @@ type Context struct {
 	parallelCallCount    int
 	hasMadeCall          bool
 	mapItem              *mapItem // the innermost item of a Map to which the branch belongs, or nil
+	items                []item   // the item of each enclosing Map or ForEach, outermost first
 	retriesPastTimeSlice bool     // the branch is still retrying a failing step although the activation's time slice is over
-	ignoresCancel        bool     // the current call is a step with IgnoreCancel
 	log                  branchLog
 	inCall               atomic.Bool
 	stopped              atomic.Bool
@@ -84,7 +84,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // the branch has been stopped, so ignore any later result or panic of the user's code
 			returned = false
 		case p != nil:
-			if dr := &c.activation.dryRuns; !dr.isActive() || dr.isStrictCheck {
+			if d := c.activation.dryRun; d == nil || d.precedesReplay {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
 			c.activation.Fail(bugf("panic: %v", p))
@@ -153,13 +153,19 @@ func (c *Context) beginCall() {
 
 func (c *Context) resetForNewCall() {
 	c.resumableFailures = nil
-	c.ignoresCancel = false
-	// Reject a call that a deferred function makes during a panic, such as a refund. The panic only blocks the run. Once a deploy has fixed
-	// the bug, the run would continue as if the refunded charge still stood.
-	if cause := unwindingCause(); cause != "" {
-		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
+	if !c.activation.isDryRun() { // the check is costly, so a dry run makes it only where a branch stops
+		c.blockIfUnwinding()
 	}
 	c.activation.branches.addBranchesInsideCalls(1)
+}
+
+// blockIfUnwinding rejects a call that a deferred function makes during a panic, such as a refund. The panic only blocks the run. Once a
+// deploy has fixed the bug, the run would continue as if the refunded charge still stood.
+func (c *Context) blockIfUnwinding() {
+	cause := unwindingCause()
+	if cause != "" {
+		c.stopIf(bugf("%s, after which a deferred function made a call", cause))
+	}
 }
 
 func (c *Context) endCall() {
@@ -174,7 +180,8 @@ func (c *Context) replayCall(name string) *checkpoint {
 	c.reserveName(name, cp)
 	c.noteCallForLog(name, cp)
 	if cp == nil {
-		return c.handleMissingCheckpoint(name)
+		c.handleMissingCheckpoint(name)
+		return nil
 	}
 	c.cancelGuard.replayedCheckpoint()
 	return cp
@@ -183,19 +190,27 @@ func (c *Context) replayCall(name string) *checkpoint {
 // reserveName marks the named call as reached, and blocks the run if another call has already used the name.
 func (c *Context) reserveName(name string, cp *checkpoint) {
 	const hint = "in a loop, put the item into the name, and wait for a signal in only one branch at a time"
-	if isDuplicate := c.markCallReached(name, cp); isDuplicate {
+	isDuplicate := c.markCallReached(name, cp)
+	if isDuplicate {
 		c.stopIf(bugf("the name %q is used twice; %s", name, hint))
 	}
+	c.blockIfItemMoved(name, cp)
 }
 
-// handleMissingCheckpoint notes that the current call has no checkpoint. It returns nil, or an invented checkpoint in a dry run.
-func (c *Context) handleMissingCheckpoint(name string) *checkpoint {
+// handleMissingCheckpoint notes that the current call has no checkpoint. In a dry run, it stops the branch.
+func (c *Context) handleMissingCheckpoint(name string) {
+	a := c.activation
 	c.mapItem.endReplay()
-	c.activation.locked(func() { c.activation.publisher.releaseLocked(false) })
-	if c.activation.dryRuns.isActive() {
-		return c.activation.dryRuns.skipCall(c, name)
+	a.locked(a.publisher.releaseLocked)
+	d := a.dryRun
+	if d != nil {
+		c.blockIfUnwinding()
+		a.locked(func() {
+			d.stoppedAt = withKey(d.stoppedAt, name, c.path)
+			d.itemsByCall = withKey(d.itemsByCall, name, c.itemHashes())
+		})
+		c.stop()
 	}
-	return nil
 }
 
 // replayOrStoreValue returns the named checkpoint, for a call that neither waits nor has an effect. If there is no such checkpoint,
@@ -208,7 +223,7 @@ func (c *Context) replayOrStoreValue(name string, choose func() payload) *checkp
 		c.mapItem.endReplay()
 		cp = &checkpoint{Name: name, Kind: runlog.KindResult, Data: choose()}
 		before := c.cancelGuard
-		if !a.dryRuns.isActive() {
+		if !a.isDryRun() {
 			cp = c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
 			c.cancelGuard.storedValueWithoutEffect(before)
 		}
@@ -305,11 +320,6 @@ func decodeCallResult[T any](c *Context, cp *checkpoint, err error) (v T, _ erro
 	if err != nil {
 		return v, err
 	}
-	if c.activation.dryRuns.hasSkipped(cp) {
-		var guessed T
-		c.activation.dryRuns.guessResult(c, cp.Name, &guessed)
-		return guessed, nil
-	}
 	c.stopIf(missingResultBug[T](cp))
 	v, err = decodeCheckpoint[T](c.activation, cp)
 	c.stopIf(err)
@@ -327,8 +337,8 @@ func decodeOrBlockRun[T any](c *Context, subject string, p payload) T {
 }
 
 func decodeBug(subject string, cause error) error {
-	return bugf("%s %v\nIf a deploy has changed the type of a value or a field, give it a type that decodes both forms and keeps their "+
-		"members (docs/flow/deploys.md#changing-a-type).", subject, cause)
+	const remedy = "If you changed the type, give it an UnmarshalJSON method that reads both forms (docs/flow/deploys.md#changing-a-type)."
+	return bugf("%s %v\n%s", subject, cause, remedy)
 }
 
 // missingResultBug returns a bugError if cp was stored by Do. Such a checkpoint has no value, so a Step cannot decode a result from it.
@@ -338,7 +348,7 @@ func missingResultBug[T any](cp *checkpoint) error {
 		return nil
 	}
 	return bugf("the checkpoint %s cannot be decoded into %v: no value is stored\n"+
-		"If a deploy has turned Do into Step, give the Step a new name, and make the Do instead whenever %s is true.",
+		"If you turned Do into Step, give the Step a new name, and keep the Do for these runs: if %s { ... }",
 		cp.Name, reflect.TypeFor[T](), hasCallExpression(runformat.StepCall(call.Name, 0)))
 }
 
@@ -432,7 +442,7 @@ func (t *callTable) applyLocked(r, initial *run) {
 	r.Calls = make(map[string]callState, len(t.byName))
 	for name, call := range t.byName {
 		if call.MustResolve && initial.Calls[name].AwaitsResume() { // the activation has executed nothing, so only Resume can have changed it
-			call.MustFinish = stored[name].MustFinish
+			call.MayRepeat = stored[name].MayRepeat
 		}
 		call.Error = shorten(call.Error, (1<<20)/len(t.byName))
 		r.Calls[name] = call
@@ -440,101 +450,20 @@ func (t *callTable) applyLocked(r, initial *run) {
 	r.endBackoffs(func(name string) bool { return r.RetryRequests > max(initial.RetryRequests, t.seenRetryRequests[name]) })
 }
 
-// replayPosition tracks which of the stored calls a replay has reached. If the replay meets a new call before it has come as far as earlier
-// activations did, a deploy must have added that call. activation.stateMu guards the fields.
-type replayPosition struct {
-	activation             *activation
-	usedNames              map[string]bool
-	reachedCheckpointCount int             // the number of checkpoints whose calls the function has reached
-	unreachedBegunSteps    map[string]bool // the incomplete steps of earlier activations that this replay has yet to reach
-	callsWhereRunStopped   map[string]bool // the calls at which earlier activations stopped, except those that a deploy has inserted
-	hasBranches            bool
-}
-
-// restore sets the position at the start of a replay. calls holds the stored calls that have no checkpoint.
-func (p *replayPosition) restore(calls map[string]callState) {
-	p.usedNames = make(map[string]bool, p.activation.history.Count())
-	for name, call := range calls {
-		if hasAttempt(call) {
-			p.unreachedBegunSteps = withKey(p.unreachedBegunSteps, name, true)
-		}
-		if !call.Added {
-			p.callsWhereRunStopped = withKey(p.callsWhereRunStopped, name, true)
-		}
-	}
-}
-
 // markCallReached notes that the branch has reached a call. cp is its checkpoint or nil.
 func (c *Context) markCallReached(name string, cp *checkpoint) (isDuplicate bool) {
 	a := c.activation
-	p := &c.activation.position
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
-	isDuplicate = p.usedNames[name]
-	p.usedNames[name] = true
-	p.hasBranches = p.hasBranches || len(c.path) > 0
-	if cp != nil && !isDuplicate {
-		p.reachedCheckpointCount++
+	isDuplicate = a.usedNames[name]
+	a.usedNames[name] = true
+	if d := a.dryRun; d != nil && (cp != nil || a.initial.hasUnfinishedCall(name)) {
+		d.reached = withKey(d.reached, name, c.path)
 	}
-	a.dryRuns.noteReachedLocked(c, name, cp)
-	delete(p.unreachedBegunSteps, name)
 	return isDuplicate
-}
-
-func (p *replayPosition) countNewCheckpointLocked() { p.reachedCheckpointCount++ }
-
-// unreachedCount counts the checkpoints and the begun steps that the function has not reached.
-func (p *replayPosition) unreachedCount() int {
-	p.activation.stateMu.Lock()
-	defer p.activation.stateMu.Unlock()
-	return p.unreachedCountLocked()
-}
-
-func (p *replayPosition) unreachedCountLocked() int {
-	return p.activation.history.Count() - p.reachedCheckpointCount + len(p.unreachedBegunSteps)
 }
 
 // hasAttempt reports whether a step without a checkpoint has a failed, a postponed or an interrupted attempt.
 func hasAttempt(call callState) bool {
 	return call.Attempts > 0 || call.Postponed > 0 || call.Interrupted
-}
-
-// mustFinishBeforeCancel reports whether a cancelled run must attempt the step again. That is the case if an attempt has no stored outcome,
-// and so may have had an effect, or if the step has IgnoreCancel and has failed.
-func mustFinishBeforeCancel(s callState) bool { return s.Interrupted || s.MustFinish }
-
-// markReachedCallsLocked updates ReachedAt in the calls that this replay has reached. ReachedAt is the run's number of checkpoints at that
-// time, plus one so that 0 means unset. If a deploy makes a later replay miss the call, a cancelled run may make a limited number of extra
-// calls to reach it again (see chooseExtraCalls). The checkpoints that were added since ReachedAt count against that limit.
-func (p *replayPosition) markReachedCallsLocked(calls map[string]callState) {
-	for name, call := range calls {
-		// Freeze ReachedAt once the run is cancelled. Otherwise each replay would restart the count, and could delay the cancellation forever.
-		isFinal := p.activation.initial.Cancel && call.ReachedAt > 0
-		if p.usedNames[name] && (p.hasBranches || mustFinishBeforeCancel(call)) && !isFinal {
-			call.ReachedAt = p.activation.history.Count() + 1
-			calls[name] = call
-		}
-	}
-}
-
-// checkpointsSinceReached counts the checkpoints that were stored after a replay last reached the call. If the call has no ReachedAt, it
-// counts all checkpoints.
-func (p *replayPosition) checkpointsSinceReached(name string) int {
-	return p.activation.history.Count() - max(p.activation.initial.Calls[name].ReachedAt-1, 0)
-}
-
-func (p *replayPosition) hasReachedAllStopsLocked() bool {
-	return len(p.callsWhereRunStopped) > 0 && allKeysMatch(p.callsWhereRunStopped, func(name string) bool { return p.usedNames[name] })
-}
-
-// markAddedCallsLocked sets Added on the new calls if the replay has not come as far as earlier activations did. A deploy must have
-// inserted such a call, so restore does not count it as a point at which the run had stopped.
-func (p *replayPosition) markAddedCallsLocked(calls map[string]callState) {
-	if p.unreachedCountLocked() == 0 || p.hasReachedAllStopsLocked() {
-		return
-	}
-	for name, call := range calls {
-		call.Added = !p.callsWhereRunStopped[name]
-		calls[name] = call
-	}
 }

@@ -93,16 +93,16 @@ func TestAnyValidTextWorksAsIDNameAndKey(t *testing.T) {
 	})
 }
 
-func TestStartIsIdempotentAndFirstInputWins(t *testing.T) {
+func TestStartIsIdempotent(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, calls := f.engine(flow.Options{}), 0
 		echo := flow.Register(e, "echo", func(_ *flow.Context, in string) (string, error) { calls++; return in, nil })
 		other := flow.Register[string, string](e, "other", nil)
 
 		start(f, echo, "run", "first")
-		second := start(f, echo, "run", "second")
+		second := start(f, echo, "run", "first")
 		f.drain(e)
-		afterFinish := start(f, echo, "run", "third")
+		afterFinish := start(f, echo, "run", "first")
 		f.drain(e)
 
 		require.Equal(t, "first", result(f, second))
@@ -172,9 +172,10 @@ func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
 		want   string
 	}{
 		"late insert by a former lease holder": {func(f *fixture, id bson.D) error {
-			id[2].Value = "step second"
-			_, err := f.client.Database(f.db).Collection("flow_checkpoints").InsertOne(f.ctx(), bson.M{
-				"_id": id, "kind": "result", "data": `"late"`, "seq": 1, "at": f.clock.Now(),
+			named := func(name string) bson.D { return bson.D{id[0], id[1], {Key: "name", Value: name}} }
+			_, err := f.client.Database(f.db).Collection("flow_checkpoints").InsertMany(f.ctx(), []bson.M{
+				{"_id": named("sleep nap"), "kind": "result", "seq": 1, "at": f.clock.Now()},
+				{"_id": named("step second"), "kind": "result", "data": `"late"`, "seq": 1, "at": f.clock.Now()},
 			})
 			return err
 		}, "first1 late"},
@@ -196,7 +197,9 @@ func TestNoResultDependsOnTheCacheOfCheckpoints(t *testing.T) {
 					return text
 				}
 				e, run := startFunc(f, func(c *flow.Context) (string, error) {
-					first, err := step(c, "first"), errors.Join(storeCachedHistory(c), flow.Sleep(c, "nap", time.Minute))
+					var first string
+					firstStep := func(c *flow.Context) error { first = step(c, "first"); return nil }
+					err := flow.Parallel(c, inOrder(storeCachedHistory, firstStep), sleepFor("nap", time.Minute))
 					return first + " " + step(c, "second"), err
 				})
 				f.drain(e)
@@ -356,7 +359,11 @@ func TestBugBlocksRunUntilDeployFixesIt(t *testing.T) {
 		}
 		requireEachBugBlocks(f, bugs)
 
-		fixed := deployFunc(f, funcOfOneStep(failTimes(0)))
+		var steps stepJournal
+		fixed := deployCall(f, inOrder(
+			ifHasCall("sleep x", sleepFor("x", 0)), ifHasCall("step x", steps.step("x")), ifHasCall("step outer", steps.step("outer")),
+			steps.step("after the bug"),
+		))
 		f.clock.RunFor(t, time.Second, fixed)
 		for id := range bugs {
 			f.requireStatus(fixed, id, "DONE")

@@ -14,8 +14,8 @@ import (
 func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinished, r.ID, r.Status) }
 
 // Cancel asks a run to stop. One call in each branch that has not ended then returns ErrCancelled. Later calls work, so that the function
-// can clean up. If it returns an error, the engine undoes its open actions. The children of StartChild are cancelled too, but not those of
-// RunChild.
+// can clean up. If it returns an error, the engine undoes its open actions. The attached children are cancelled too; see StartChild
+// and RunChild.
 //
 // An executing run notices the request within about a second. If the function makes no call after that, the run finishes normally. A
 // running step is interrupted only if it is StepOptions.Interruptible, and a step that a crashed process may have begun is attempted again
@@ -87,8 +87,8 @@ func validateIDAndContext(ctx context.Context, id string) (context.Context, erro
 
 // Terminate makes a run FAILED at once, with reason as its error. The function gets no chance to compensate. A
 // running step is interrupted only if it is StepOptions.Interruptible, and the run may begin further steps for up to a second.
-// A child notifies its parent, and a run frees its slots, once its running steps have returned. The run's children from
-// StartChild are cancelled, so they do compensate. The run's own open actions are logged, and not undone.
+// A child notifies its parent, and a run frees its slots, once its running steps have returned. The run's attached
+// children are cancelled, so they do compensate. The run's own open actions are logged, and not undone.
 //
 // Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if id is invalid or ctx has an open
 // transaction.

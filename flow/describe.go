@@ -33,7 +33,7 @@ type Description struct {
 	FailedAttempts []Attempt
 	// UnreadSignals is the number of signals that no WaitForSignal has taken.
 	UnreadSignals int
-	// RejectedSignals are the signals that a WaitForSignal has skipped because they do not decode, and the discarded ones.
+	// RejectedSignals are the signals that a wait cannot read, and the discarded ones.
 	RejectedSignals []RejectedSignal
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
@@ -41,13 +41,7 @@ type Description struct {
 	Items []Item
 	// Actions are the actions that have begun since the run started or last continued as new, oldest first.
 	Actions []ActionInfo
-	// UnreachedPayments names up to 100 steps that a deploy has hidden from the function, sorted. Each has its own StepOptions.IgnoreCancel
-	// and had begun, but the function returned without reaching it. Check whether it needs undoing. ContinueAsNew and reruns keep the list.
-	//
-	// IgnoreCancel in Options.Step does not count. A step is not listed if its first attempt ended in a crash, or if it is an older step that
-	// is stored without its IgnoreCancel.
-	UnreachedPayments []string
-	// Period is the number of the described period, and EndedPeriods are those that Options.KeepPeriods has kept, oldest first.
+	// Period is the number of the described period, and EndedPeriods are those that the run has kept, oldest first.
 	Period       int
 	EndedPeriods []Period
 	// MissingCheckpoints is how many checkpoints of an ended period are gone. Checkpoints and Actions are then incomplete.
@@ -79,10 +73,9 @@ type Attempt struct {
 	Error string
 }
 
-// RejectedSignal is a signal that does not decode into the type of its WaitForSignal. It stays unread. For a week, the wait
-// tries to decode it at least hourly, in case a deploy has fixed the type. It is dropped once a new signal needs its space.
-// A request of Engine.Ask is dropped at once. A signal that Engine.DiscardSignals has dropped is listed too, with an Error that begins with
-// "was discarded".
+// RejectedSignal is a signal that a wait cannot read. It stays unread, and blocks the run until a deploy fixes the type or
+// Engine.DiscardSignals drops it. A request of Engine.Ask is dropped at once. Any signal that was discarded is listed too, with an Error
+// that begins with "was discarded".
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string
@@ -191,7 +184,6 @@ func (e *Engine) describeCurrent(ctx context.Context, r *run, stored *mongostore
 	id := stored.Summary.ID
 	d := newDescription(r, stored)
 	d.input = &describedInput{e, r.Input}
-	d.UnreachedPayments = slices.Sorted(maps.Keys(r.UnreachedPayments))
 	d.describeCheckpoints(e, checkpoints, r.Status, &r.GenerationState, r.LacksKeys())
 	for _, attempt := range r.FailedAttempts {
 		d.FailedAttempts = append(d.FailedAttempts, Attempt(attempt))

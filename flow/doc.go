@@ -2,7 +2,7 @@
 // set or a sharded cluster.
 //
 //	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: "shop", Logger: slog.Default()})
-//	e, err := flow.New(store, flow.Options{Strict: true})
+//	e, err := flow.New(store, flow.Options{})
 //	order := flow.Register(e, "order", func(c *flow.Context, cents int) (string, error) {
 //		return flow.Step(c, "charge", func(ctx context.Context) (string, error) {
 //			receipt, err := bank.Charge(ctx, cents, flow.IdempotencyKey(ctx))
@@ -39,7 +39,7 @@
 //   - [Map] and [StartChild] run work concurrently. A [Limit] caps concurrency and rates across processes.
 //   - [Engine.Signal], [Engine.Ask], [Engine.State] and [Engine.Stream] communicate with a run, and [Engine.Cancel] stops it.
 //   - [Engine.List] finds runs, and [Engine.Describe] shows what one has done.
-//   - [Options.Strict], [Version], [Context.GuardSignals] and [Engine.CheckReplay] protect unfinished runs during a deploy.
+//   - A deploy that would change what a run has done blocks that run. See [Version], [Context.HasCall] and [Engine.CheckReplay].
 //   - [Workflow.Schedule] and package flow/cron start runs on a schedule.
 //
 // Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.

@@ -27,17 +27,11 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Options configures an Engine. The zero value is valid, but set Strict in new programs.
+// Options configures an Engine. The zero value is valid.
 type Options struct {
 	// Queue names a separate set of collections, run IDs and workers. It has only ASCII letters and digits. The
 	// default is the queue without a name.
 	Queue string
-	// Strict keeps a deploy from changing what an unfinished run has done. If the new code would skip a stored call, or lose a field of a
-	// stored input, result or signal that it has read, the run is blocked until the code is fixed. To check that, the engine calls the
-	// function in a dry run before each replay, so branches must not wait for each other. A branch also receives a cancellation before any
-	// signal or request that was sent later. Set Strict in every engine that executes the queue's runs. See
-	// docs/flow-reference.md#strict-runs.
-	Strict bool
 	// Workers is the number of runs that this engine executes at once, up to 10,000. Suspended runs do not count.
 	// The default is 64.
 	Workers int
@@ -49,9 +43,9 @@ type Options struct {
 	// Retention is how long a finished run and its checkpoints are kept, by Config.Clock. The default is 30 days.
 	// A negative value keeps them forever. The shortest value among the running engines of a queue applies.
 	Retention time.Duration
-	// KeepPeriods is how many ended periods each run keeps for DescribePeriod, from 0 to 100. A period ends with ContinueAsNew, a rerun or a
-	// rewind. With the default of 0, its checkpoints are then deleted. Set it in every engine that executes runs, because a run applies the
-	// value of the engine that executed it last. See docs/flow-reference.md#periods.
+	// KeepPeriods is how many of the periods that ContinueAsNew ends each run keeps for DescribePeriod, from 0 to 100. With the default of 0,
+	// their checkpoints are deleted. Set it in every engine that executes runs, because each ContinueAsNew applies its engine's value. A run
+	// always keeps the periods that a rerun or a rewind ends, up to 100 periods in all. See docs/flow-reference.md#periods.
 	KeepPeriods int
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// LeaseFor, by default 30 s.
@@ -105,6 +99,7 @@ type Engine struct {
 	schedules       []*schedule
 
 	timeSlice            time.Duration
+	dryRunTimeout        time.Duration
 	maxWatchInterval     time.Duration
 	pipelineDelay        time.Duration
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
@@ -159,6 +154,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	e.histories.MaxBytes = defaultHistoryCacheBytes
 	e.pipelineDelay = defaultPipelineDelay
 	e.timeSlice = defaultTimeSlice
+	e.dryRunTimeout = time.Minute
 	e.maxWatchInterval = maxSnapshotAge / 2
 	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphanCleaner, TrimsLogs: opts.Retention > 0}
 	e.streams = &runlog.Streams{Store: q.checkpoints, Logger: e.log, Now: e.now, Retention: opts.Retention, MaxWritePause: opts.LeaseFor / 4}
@@ -465,13 +461,16 @@ func (q *queue) update(ctx context.Context, id string, change func(*run, *mongos
 func (q *queue) updateInto(
 	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
 ) error {
-	return q.confirmIfEnded(ctx, id, func() error { return q.tryUpdateInto(ctx, id, r, opts, change) })
+	return q.confirmIfEnded(ctx, id, func() error {
+		_, err := q.tryUpdateInto(ctx, id, r, opts, change)
+		return err
+	})
 }
 
 // tryUpdateInto is like updateInto, but leaves it to the caller to confirm an end.
 func (q *queue) tryUpdateInto(
 	ctx context.Context, id string, r *run, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
-) error {
+) (isDuplicate bool, _ error) {
 	var before []ticket
 	res, err := q.runs.Update(ctx, id, r, opts, func(ch *mongostore.Changes) error {
 		before = r.Tickets
@@ -480,7 +479,7 @@ func (q *queue) tryUpdateInto(
 	if !res.Deduplicated {
 		q.nudgeLimitsIfChanged(&r.Header, before, r.Tickets, err)
 	}
-	return err
+	return res.Deduplicated, err
 }
 
 // applyExternalChange calls fn, which changes r outside an activation, and prepares r for the commit. Such a change executes no step, so a

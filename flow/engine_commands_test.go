@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -67,6 +68,16 @@ func cutCommandsTo(proxy *mongotest.Proxy, target string) {
 	})
 }
 
+func targetsExceptPolls(rec *mongotest.Commands) (targets []string) {
+	for _, command := range rec.Commands() {
+		isPoll := command.Body.Lookup("filter", "due_at").Type != 0
+		if !isPoll {
+			targets = append(targets, commandTarget(command.Body))
+		}
+	}
+	return targets
+}
+
 func TestCommandsOfAClaimedRun(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, rec := engineWithRecorder(f, flow.Options{})
@@ -89,54 +100,50 @@ func TestCommandsOfAClaimedRun(t *testing.T) {
 			start(f, five, fmt.Sprint(round), 0)
 			f.drain(e)
 
-			got = nil
-			for _, command := range rec.Commands() {
-				if isPoll := command.Body.Lookup("filter", "due_at").Type != 0; !isPoll {
-					got = append(got, commandTarget(command.Body))
-				}
-			}
+			got = targetsExceptPolls(rec)
 		}
 		require.Equal(t, want, got)
 	})
 }
 
-func TestStrictSendsTheSameCommands(t *testing.T) {
+// The dry run uses what the activation has read anyway. A standalone server would get one more command, to wait for its journal.
+func TestCommandsOfAWake(t *testing.T) {
 	mongotest.SkipIfShort(t, "a variant")
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		commandsOfRun := func(id string, isStrict bool) (targets []string) {
-			e, rec := engineWithRecorder(f, flow.Options{Strict: isStrict})
-			var steps stepJournal
-			w := registerProcedure(e, "w", func(c *flow.Context) error {
-				if isStrict {
-					c.GuardSignals()
-					c.Logger().Info("began")
-				}
-				readBill := func(c *flow.Context) error { _, err := flow.WaitForSignal[centsBill](c, "bill", 0); return err }
-				return inOrder(steps.step("a"), readBill, waitFor("go"), steps.step("b"))(c)
-			})
-			f.drain(e) // the setup
-			rec.Reset()
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e, rec := engineWithRecorder(f, flow.Options{})
+		var steps stepJournal
+		var dryRuns atomic.Int64
+		w := registerProcedure(e, "w", func(c *flow.Context) error {
+			if flow.IsDryRun(c) {
+				dryRuns.Add(1)
+			}
+			return inOrder(steps.step("a"), waitFor("go"), steps.step("b"))(c)
+		})
+		want := []string{
+			"update flow_executions", // the claim
+			"find flow_executions", "find flow_checkpoints",
+			"insert flow_checkpoints", // the signal
+			"find flow_executions",    // confirms the checkpoints before the first effect
+			"insert flow_checkpoints",
+			"update flow_executions", // the commit, which ends the lease
+		}
+		var got []string
+		// A run that takes over a second is read again.
+		for round := 0; round < 10 && !slices.Equal(want, got); round++ {
+			id := fmt.Sprint(round)
 			start(f, w, id, 0)
 			f.drain(e)
-			require.NoError(t, e.Signal(f.ctx(), id, "bill", centsBill{42}, ""))
-			f.drain(e)
 			require.NoError(t, e.Signal(f.ctx(), id, "go", 0, ""))
+			rec.Reset()
+			dryRuns.Store(0)
+
 			f.drain(e)
-			for _, command := range rec.Commands() {
-				if strings.Contains(command.Body.String(), id) {
-					targets = append(targets, commandTarget(command.Body))
-				}
-			}
+
+			got = targetsExceptPolls(rec)
 			f.requireStatus(e, id, "DONE")
-			return targets
 		}
-		var strict, ordinary []string
-		// A run that takes over a second is read again.
-		for round := 0; round == 0 || round < 10 && !slices.Equal(ordinary, strict); round++ {
-			strict, ordinary = commandsOfRun(fmt.Sprint("strict-", round), true), commandsOfRun(fmt.Sprint("ordinary-", round), false)
-		}
-		require.NotEmpty(t, strict)
-		require.Equal(t, ordinary, strict)
+		require.Equal(t, want, got)
+		require.EqualValues(t, 1, dryRuns.Load())
 	})
 }
 

@@ -64,6 +64,24 @@ func TestCheckpointQueryCostIsProportionalToResult(t *testing.T) {
 	})
 }
 
+func TestRepeatedSignalReadsOnlyItsRun(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		f.client, f.db = f.server.Database(t)
+		e, rec := engineWithRecorder(f, flow.Options{})
+		w := registerProcedure(e, "w", waitFor("go"))
+		for _, id := range []string{"a", "b", "c"} {
+			start(f, w, id, 0)
+			require.NoError(t, e.Signal(f.ctx(), id, "go", 1, "key"))
+		}
+
+		cost := explainCall(f, rec, func() { require.NoError(t, e.Signal(f.ctx(), "b", "go", 1, "key")) })
+
+		require.EqualValues(t, 2, cost.commands)
+		require.EqualValues(t, 2, cost.documents)
+	})
+}
+
 // requireCost allows one more key for each range on each of two shards.
 func (q checkpointQueries) requireCost(command bson.Raw, ranges, documents int) mongotest.ExplainTotals {
 	q.t.Helper()

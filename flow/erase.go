@@ -28,7 +28,8 @@ type RunRef struct {
 // After a crash or an error of the database, repeat the call. Until then, the remaining runs may have no steps, and cannot be resumed.
 //
 // Returns ErrConflict if one of the runs is unfinished, may still be executing a step, or has yet to notify its parent, cancel its children
-// or free a slot, or if a deleted child has left a run. Nothing is deleted then, unless a run has changed during the call.
+// or free a slot. It also does so, with the remedy, if a deleted run has left a child that may or may not be a descendant. Nothing is
+// deleted then, unless a run has changed during the call.
 // Returns ErrNotFound if there is nothing to delete, and ErrDamaged if one of the runs cannot be read.
 // Returns ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Erase(ctx context.Context, id string) error {
@@ -72,6 +73,7 @@ type erasedRun struct {
 	queue      *queue
 	id         string
 	parent     RunRef
+	link       runformat.ParentLink
 	version    int64         // 0 if the run has not been loaded
 	generation bson.ObjectID // distinguishes the run from a later one with the same ID and version
 	isFinished bool
@@ -87,6 +89,7 @@ func (r *erasedRun) identify(ctx context.Context) error {
 		return err
 	}
 	r.parent = RunRef{Queue: stored.Parent.Queue, ID: stored.ParentID}
+	r.link = stored.Parent
 	r.version = stored.Version
 	r.generation = stored.Generation
 	r.isFinished = runformat.IsFinished(stored.Status)
@@ -158,7 +161,26 @@ func (e *Engine) checkAndReadChildren(ctx context.Context, parent *erasedRun, qu
 	}
 	// Other queues may use the parent's ID too.
 	parent.children = slices.DeleteFunc(children, func(child *erasedRun) bool { return child.parent != parent.ref() })
-	return e.checkDeletedChildren(ctx, parent, slices.Concat(stored.Orphans, stored.KeptGenerations()), queues)
+	doubts := []error{e.checkDeletedChildren(ctx, parent, slices.Concat(stored.Orphans, stored.KeptGenerations()), queues)}
+	for _, child := range parent.children {
+		// Each earlier generation of the parent had a lower Restarts, or is listed; see isLeftover.
+		if !stored.StartedAt.IsZero() && child.link.Restarts >= stored.Restarts && !stored.listsGeneration(child.link.Generation) {
+			doubts = append(doubts, parent.doubtError(child, child.ref(), "is the child of a deleted run that had the ID %q", parent.id))
+		}
+	}
+	return errors.Join(doubts...)
+}
+
+// listsGeneration reports whether the generation is known to be one of r's. A period that r has not kept is usually unknown.
+func (r *run) listsGeneration(generation bson.ObjectID) bool {
+	return slices.Contains(slices.Concat(r.generations(), r.KeptGenerations(), r.Orphans), generation)
+}
+
+// doubtError asks the operator to decide whether the run left, which is related to r as the format says, is erased with r.
+func (r *erasedRun) doubtError(left *erasedRun, eraseFirst RunRef, format string, args ...any) error {
+	const remedy = "to erase it too, first erase %q in the queue %q. Otherwise erase each child of %q, and then delete %q"
+	return fmt.Errorf("%w: run %q %s; "+remedy,
+		mongostore.ErrConflict, left.id, fmt.Sprintf(format, args...), eraseFirst.ID, eraseFirst.Queue, r.id, r.id)
 }
 
 func (e *Engine) identifyChildrenIn(ctx context.Context, queues, parentIDs []string) (children []*erasedRun, _ error) {
@@ -188,7 +210,7 @@ func (e *Engine) identifyChildrenIn(ctx context.Context, queues, parentIDs []str
 
 // checkDeletedChildren returns ErrConflict if a child of parent has been deleted, as by the retention, but a run still names that child as
 // its parent. Skipping that run could leave the customer's data behind. Erasing it could destroy another customer's data, because another
-// run may have used the deleted child's ID. So the operator must decide.
+// run may have used the deleted child's ID. So the operator must decide, unless an existing run with that ID has started the run.
 func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, generations []bson.ObjectID, queues []string) error {
 	isDeleted := map[string]bool{}
 	for _, generation := range generations {
@@ -204,21 +226,24 @@ func (e *Engine) checkDeletedChildren(ctx context.Context, parent *erasedRun, ge
 		delete(isDeleted, child.id)
 	}
 	candidates, err := e.identifyChildrenIn(ctx, queues, slices.Sorted(maps.Keys(isDeleted)))
+	doubts := []error{err}
+	const relation = "may descend from %q through the deleted run %q"
 	for _, r := range candidates {
+		namesake := new(run)
 		q, err := e.queueNamed(r.parent.Queue)
 		if err == nil {
-			// CheckPause serves only to learn whether r's parent exists. If so, that parent is another run that has reused the deleted child's
-			// ID.
-			_, _, err = q.leases.CheckPause(ctx, r.parent.ID)
+			err = q.runs.Load(ctx, r.parent.ID, namesake)
 		}
-		if errors.Is(err, mongostore.ErrNotFound) {
-			return fmt.Errorf("%w: run %q may descend from %q through the deleted run %q; if it does, first erase that ID in the queue %q",
-				mongostore.ErrConflict, r.id, parent.id, r.parent.ID, r.parent.Queue)
-		} else if err != nil {
+		switch {
+		case errors.Is(err, mongostore.ErrNotFound):
+			return parent.doubtError(r, r.parent, relation, parent.id, r.parent.ID)
+		case err != nil:
 			return err
+		case !namesake.listsGeneration(r.link.Generation): // name each such run, because only some of them may be descendants
+			doubts = append(doubts, parent.doubtError(r, r.ref(), relation, parent.id, r.parent.ID))
 		}
 	}
-	return err
+	return errors.Join(doubts...)
 }
 
 // loadAndCheck returns the whole run, or an error unless r may be erased. If r is the root of the tree, it first calls identify. The
@@ -252,7 +277,7 @@ func (e *Engine) detachCheckpoints(ctx context.Context, erased *erasedRun) error
 	if r.Stream.Exists() {
 		r.Orphans = append(r.Orphans, r.Stream.Origin)
 	}
-	r.GenerationState = e.newGeneration(r.Input)
+	r.GenerationState = e.newGeneration(payload{}) // a rerun would keep the input with this period
 	r.EndedPeriods = nil
 	r.Stream = runformat.Stream{}
 	// Count a restart. Otherwise a Rewind of the parent would conclude from the empty history that r has had no effect, and repeat r.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -184,7 +185,7 @@ func (q *customerQueue) runAccount(c *flow.Context, in customerInput) (string, e
 
 func (q *customerQueue) drainBoth() { q.clock.RunFor(q.t, time.Second, q.e, q.other.e) }
 
-// stageFamily leaves the run "r" FAILED, after a ContinueAsNew, a rewind and a rerun in a transaction. It has two kept periods.
+// stageFamily leaves the run "r" FAILED, after a ContinueAsNew, a rewind and a rerun in a transaction. It has three kept periods.
 func (q *customerQueue) stageFamily(customer string, ticket flow.Ticket) {
 	t, opts := q.t, flow.StartOptions{Labels: map[string]string{"owner": customer}, Ticket: ticket, Rerun: true}
 	_, err := q.account.Start(q.ctx(), "r", customerInput{Customer: customer}, opts)
@@ -193,7 +194,7 @@ func (q *customerQueue) stageFamily(customer string, ticket flow.Ticket) {
 	answered, key := make(chan error, 1), "request of "+customer
 	go func() { answered <- q.e.Ask(q.ctx(), "r", "add", customer, key, nil) }()
 	pollUntil(q.fixture, "the request is stored", func() bool {
-		isStored, err := q.e.Store().IsProcessed(q.ctx(), "r", key)
+		isStored, err := q.e.Store().IsProcessed(q.ctx(), "r", runformat.SignalEventID("add", key))
 		return isStored && err == nil
 	})
 	q.drainBoth()
@@ -208,7 +209,7 @@ func (q *customerQueue) stageFamily(customer string, ticket flow.Ticket) {
 	require.NoError(t, q.e.Signal(q.ctx(), "r", "unread", customer, ""))
 	q.drainBoth()
 	q.requireStatus(q.e, "r", "FAILED")
-	require.Len(t, q.describe(q.e, "r").EndedPeriods, 2)
+	require.Len(t, q.describe(q.e, "r").EndedPeriods, 3)
 }
 
 // erasedFamily is the family of erasedCustomer, by depth.
@@ -477,7 +478,7 @@ func TestEraseRefusesARunThatIsResumedDuringTheCall(t *testing.T) {
 	})
 }
 
-func TestEraseDeletesThePeriodThatARerunHasJustDropped(t *testing.T) {
+func TestEraseDeletesThePeriodThatARerunHasJustEnded(t *testing.T) {
 	mongotest.SkipIfShort(t, "is a variant of the ordinary path")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})

@@ -23,10 +23,11 @@ var (
 	// ErrFinished is returned when a run cannot be changed because it has finished.
 	ErrFinished = runquery.ErrFinished
 	// ErrTooManySignals is returned by Engine.Signal when a run has 1,000 unread signals, or 1 MiB of them. Engine.Ask also
-	// returns it for 1,000 unanswered requests.
+	// returns it for 1,000 unanswered requests. A run has as much space again for a signal or a request that it waits for.
 	ErrTooManySignals = errors.New("flow: too many unread signals")
 	// ErrNoReply is returned by Engine.Ask when the run knows the key, but has no reply. The reply was evicted or could not be encoded,
-	// Engine.Signal has used the key, or the run took the request and then ended or continued as new. The request may have been applied.
+	// Engine.Signal has used the name and the key, or the run took the request and then ended or continued as new. The request may have
+	// been applied.
 	ErrNoReply = errors.New("flow: no reply")
 )
 

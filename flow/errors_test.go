@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -42,7 +43,7 @@ func TestStepReturnsDecodedValueOnFirstExecutionAndOnReplay(t *testing.T) {
 		})
 		f.clock.RunUntilIdle(t, e)
 
-		require.Equal(t, []quote{{Amount: 7.0}, {Amount: 7.0}}, seen)
+		require.Equal(t, slices.Repeat([]quote{{Amount: 7.0}}, 3), seen, "the first execution, the dry run and the replay")
 	})
 }
 
@@ -72,7 +73,7 @@ func TestStepReturnsOnlyErrorTextOnFirstExecutionAndOnReplay(t *testing.T) {
 		require.Zero(t, result(f, run), "a failed step has no value")
 		for i, cause := range causes {
 			want := &flow.StepError{Step: strconv.Itoa(i), Message: cause.message, Attempts: 1}
-			require.Equal(t, []error{want, want}, seen[i])
+			require.Equal(t, []error{want, want, want}, seen[i], "the first execution, the dry run and the replay")
 			require.NotErrorIs(t, seen[i][0], cause.err)
 		}
 	})
@@ -107,7 +108,7 @@ func TestSuspensionIsNotAnErrorAndRunsDeferredFunctions(t *testing.T) {
 		f.drain(e)
 
 		require.Equal(t, "parcel", result(f, run))
-		require.Equal(t, stepLog{"deferred, recovered <nil>", "deferred, recovered <nil>"}, executed)
+		require.Equal(t, slices.Repeat(stepLog{"deferred, recovered <nil>"}, 3), executed, "two replays and a dry run")
 	})
 }
 
@@ -204,20 +205,6 @@ func TestResultThatDoesNotDecodeIsDamaged(t *testing.T) {
 
 const errDeclined, errExpired = flow.Code("declined"), flow.Code("expired")
 
-// withAndWithoutStrict runs test in both modes, and under -short only with Strict.
-func withAndWithoutStrict(t *testing.T, test func(t *testing.T, f *fixture, opts flow.Options)) {
-	t.Helper()
-	t.Parallel()
-	for _, isStrict := range []bool{true, false} {
-		t.Run(fmt.Sprint("Strict=", isStrict), func(t *testing.T) {
-			if !isStrict {
-				mongotest.SkipIfShort(t, "sends many commands")
-			}
-			onAnyServer(t, func(t *testing.T, f *fixture) { test(t, f, flow.Options{Strict: isStrict}) })
-		})
-	}
-}
-
 func failForGood(c *flow.Context, name string, err error) error {
 	return flow.Do(c, name, func(context.Context) error { return mongostore.Permanent(err) })
 }
@@ -236,10 +223,10 @@ func failureOf(f *fixture, h *flow.Handle[int]) *flow.WorkflowError {
 }
 
 func TestCodeSurvivesAChildAReplayAndAnUndo(t *testing.T) {
-	withAndWithoutStrict(t, func(t *testing.T, f *fixture, opts flow.Options) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var undone stepJournal
 		deploy := func() (*flow.Engine, *flow.Workflow[int, int]) {
-			e := f.engine(opts)
+			e := f.engine(flow.Options{})
 			action := func(name string, err error) *flow.Action[int, int] {
 				return flow.RegisterAction(e, name, func(context.Context, int) (int, error) { return 0, err },
 					func(context.Context, int, int) error { undone.add(name); return nil })
@@ -272,8 +259,8 @@ func TestCodeSurvivesAChildAReplayAndAnUndo(t *testing.T) {
 
 func TestCodeLeavesARunResumable(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	withAndWithoutStrict(t, func(t *testing.T, f *fixture, opts flow.Options) {
-		e, outcomes := f.engine(opts), []error{mongostore.Permanent(errDeclined), mongostore.Permanent(errExpired), nil}
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, outcomes := f.engine(flow.Options{}), []error{mongostore.Permanent(errDeclined), mongostore.Permanent(errExpired), nil}
 		child := registerProcedure(e, "pay", func(c *flow.Context) error {
 			return flow.Do(c, "charge", func(context.Context) error { return outcomes[0] })
 		})

@@ -24,7 +24,7 @@ func ExampleContext_Logger() {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Logger: logger})
 	exampleCheck(err)
 	defer func() { exampleCheck(store.Close(ctx)) }()
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	exampleCheck(err)
 
 	order := flow.Register(e, "order", func(c *flow.Context, cents int) (string, error) {

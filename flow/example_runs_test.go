@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -34,7 +35,7 @@ func ExampleEngine_Run() {
 	// Output: hello, ada <nil>
 }
 
-// Start is idempotent: the second call finds the run, and ignores its own input.
+// Start is idempotent: a repeated call finds the run. A call with another input is refused.
 func ExampleWorkflow_Start() {
 	ctx := context.Background()
 	e, done := exampleEngine() // a real program calls mongostore.Connect and flow.New
@@ -46,13 +47,16 @@ func ExampleWorkflow_Start() {
 
 	_, err := order.Start(ctx, "order-1", "a book")
 	exampleCheck(err)
-	run, err := order.Start(ctx, "order-1", "a lamp")
+	run, err := order.Start(ctx, "order-1", "a book")
 	exampleCheck(err)
+	_, err = order.Start(ctx, "order-1", "a lamp")
+	fmt.Println("refused:", errors.Is(err, mongostore.ErrExists))
 	_, err = e.Drain(ctx) // a service calls e.Run instead
 	exampleCheck(err)
 	fmt.Println(run.Result(ctx))
 	fmt.Println(order.Handle("order-1").Result(ctx)) // needs only the ID
 	// Output:
+	// refused: true
 	// ordered a book <nil>
 	// ordered a book <nil>
 }
@@ -138,7 +142,7 @@ func ExampleEngine_Queue() {
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Logger: slog.Default()})
 	exampleCheck(err)
 
-	e, err := flow.New(store, flow.Options{Strict: true, Queue: "billing"})
+	e, err := flow.New(store, flow.Options{Queue: "billing"})
 	exampleCheck(err)
 	fmt.Println(e.Queue())
 	// Output: billing

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// exampleEngine returns an Engine with Options.Strict on an empty database.
+// exampleEngine returns an Engine on an empty database.
 func exampleEngine() (e *flow.Engine, done func()) {
 	tb, done := mongotest.NewExampleTB()
 	return newExampleEngine(tb, exampleDatabase(tb), nil), done
@@ -57,7 +57,6 @@ func newExampleEngineWith(tb testing.TB, db *mongo.Database, clock mongostore.Cl
 	store, err := mongostore.New(db.Client(), mongostore.Config{Database: db.Name(), Clock: clock, Logger: slog.Default()})
 	exampleCheck(err)
 	tb.Cleanup(func() { exampleCheck(store.Close(tb.Context())) })
-	opts.Strict = true
 	e, err := flow.New(store, opts)
 	exampleCheck(err)
 	return e

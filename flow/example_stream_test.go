@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -64,10 +66,9 @@ func ExampleEngine_Stream() {
 	exampleCheck(err)
 
 	texts := map[int64]string{} // by attempt
-	var position int64          // pass it to Stream again after a disconnect
-	for item, err := range e.Stream(ctx, "chat-1", position) {
+	// After a disconnect, pass the last item's Position instead of 0.
+	for item, err := range e.Stream(ctx, "chat-1", 0) {
 		exampleCheck(err)
-		position = item.Position
 		if item.Discard {
 			delete(texts, item.Attempt)
 		} else {
@@ -75,11 +76,11 @@ func ExampleEngine_Stream() {
 			exampleCheck(item.Decode(&token))
 			texts[item.Attempt] += token
 		}
-		fmt.Println(position, texts)
+		fmt.Println(slices.Collect(maps.Values(texts)))
 	}
 	// Output:
-	// 1 map[1:Good]
-	// 2 map[]
-	// 3 map[3:Hello, ]
-	// 4 map[3:Hello, Ada]
+	// [Good]
+	// []
+	// [Hello, ]
+	// [Hello, Ada]
 }

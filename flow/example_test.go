@@ -16,7 +16,7 @@ func Example() {
 	ctx := context.Background()
 	store, done := exampleStore() // a real program calls mongostore.Connect
 	defer done()
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	exampleCheck(err)
 
 	order := flow.Register(e, "order", func(c *flow.Context, item string) (string, error) {
@@ -51,12 +51,12 @@ func Example() {
 	// a book for 1200 cents is in parcel-7
 }
 
-// A wait passes over a signal of the wrong type, and Describe says why.
+// A signal of the wrong type blocks the run, and Describe says why. DiscardSignals drops it, and keeps the corrected signal.
 func ExampleRejectedSignal() {
 	ctx := context.Background()
 	store, done := exampleStore()
 	defer done()
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	exampleCheck(err)
 	survey := flow.Register(e, "survey", func(c *flow.Context, _ string) (int, error) {
 		return flow.WaitForSignal[int](c, "stars", time.Hour)
@@ -69,15 +69,19 @@ func ExampleRejectedSignal() {
 	_, err = e.Drain(ctx)
 	exampleCheck(err)
 
-	stars, err := run.Result(ctx)
-	exampleCheck(err)
 	d, err := e.Describe(ctx, "survey-1")
 	exampleCheck(err)
-	fmt.Println(stars, "stars")
 	fmt.Println(d.RejectedSignals[0].Name, d.RejectedSignals[0].Error)
+
+	exampleCheck(e.DiscardSignals(ctx, "survey-1", "stars"))
+	_, err = e.Drain(ctx)
+	exampleCheck(err)
+	stars, err := run.Result(ctx)
+	exampleCheck(err)
+	fmt.Println(stars, "stars")
 	// Output:
-	// 4 stars
 	// stars cannot be decoded into int: json: cannot unmarshal string into Go value of type int
+	// 4 stars
 }
 
 // exampleStore returns a Store on a fresh database.

@@ -11,6 +11,7 @@ import (
 // lock guards those, so change them only while the engine is idle.
 type Internals struct {
 	TimeSlice            *time.Duration // after this time, an activation ends early
+	DryRunTimeout        *time.Duration // after this time, a dry run blocks its run
 	MaxWatchInterval     *time.Duration // how often a long activation reads its run and stores its state
 	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
 	ExtraWriteTime       *time.Duration // extra time for writing a step's outcome during a shutdown
@@ -31,6 +32,7 @@ type Internals struct {
 func InternalsOf(e *Engine) Internals {
 	return Internals{
 		TimeSlice:            &e.timeSlice,
+		DryRunTimeout:        &e.dryRunTimeout,
 		MaxWatchInterval:     &e.maxWatchInterval,
 		PipelineDelay:        &e.pipelineDelay,
 		ExtraWriteTime:       &e.extraWriteTime,
@@ -44,3 +46,6 @@ func InternalsOf(e *Engine) Internals {
 		ReadVersions:         e.readVersions,
 	}
 }
+
+// IsDryRun lets a test keep a hook outside steps from firing in the dry run.
+func IsDryRun(c *Context) bool { return c.activation.isDryRun() }

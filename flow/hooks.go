@@ -101,7 +101,7 @@ func (cronSupport) AwaitSignal(c *Context, name, signal string, until time.Time)
 // therefore cannot lose a signal or apply it twice, although no checkpoint is stored. Returns ErrCancelled if the run is cancelled.
 func (cronSupport) TakeSignals(c *Context, take func(unread []signal, readAt time.Time) (taken int)) error {
 	a := c.activation
-	if a.dryRuns.isActive() {
+	if a.isDryRun() {
 		return nil
 	}
 	r, readAt := a.view.latestWithTime()

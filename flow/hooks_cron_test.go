@@ -47,7 +47,7 @@ func newCalendar(f *fixture, e *flow.Engine) *calendar {
 
 func withCalendar(t *testing.T, test func(t *testing.T, c *calendar)) {
 	t.Helper()
-	withAndWithoutStrict(t, func(t *testing.T, f *fixture, opts flow.Options) { test(t, newCalendar(f, f.engine(opts))) })
+	onAnyServer(t, func(t *testing.T, f *fixture) { test(t, newCalendar(f, f.engine(flow.Options{}))) })
 }
 
 func (c *calendar) set(spec cron.Spec) {

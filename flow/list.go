@@ -34,8 +34,8 @@ type ListOptions struct {
 // Page is one page of runs, newest first.
 type Page struct {
 	Items []ListedRun
-	// Next is the cursor of the next page, or empty on the last page. It is safe in a URL. It is not encrypted, and it can contain the
-	// ID of a skipped run that has one of the Labels.
+	// Next is the cursor of the next page, or empty on the last page. It is safe in a URL. It reveals no ID of a run that List has
+	// skipped, but can reveal the start time of one.
 	Next string
 }
 

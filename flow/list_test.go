@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"maps"
@@ -155,6 +156,66 @@ func TestListOfALargeCustomerExaminesOnlyItsOwnRuns(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, page.Items, 1, "the page ends among the finished runs")
 		require.Equal(t, []string{"waiting", "waiting-6000"}, f.listIDs(e, waiting))
+	})
+}
+
+// requireNoSkippedIDInCursors lists the runs of the workflow "order". All other runs have "secret" in their IDs.
+func requireNoSkippedIDInCursors(f *fixture, e *flow.Engine, want ...string) {
+	f.t.Helper()
+	opts := flow.ListOptions{Workflow: "order", Labels: customer("7"), Limit: 1}
+	var ids []string
+	for pages := 0; pages == 0 || opts.Cursor != ""; pages++ {
+		require.Less(f.t, pages, 20)
+		page, err := e.List(f.ctx(), opts)
+		require.NoError(f.t, err)
+		for part := range strings.SplitSeq(page.Next, ".") {
+			text, err := base64.RawURLEncoding.DecodeString(part)
+			require.NoError(f.t, err)
+			require.NotContains(f.t, string(text), "secret")
+		}
+		for _, run := range page.Items {
+			ids = append(ids, run.ID)
+		}
+		opts.Cursor = page.Next
+	}
+	require.Equal(f.t, want, ids)
+}
+
+// startAroundASecret starts the orders "a" and "z", and between them a run of another workflow.
+func startAroundASecret(f *fixture, e *flow.Engine) {
+	order := registerProcedure(e, "order", inOrder())
+	audit := registerProcedure(e, "audit", inOrder())
+	for id, w := range map[string]*flow.Workflow[int, int]{"a": order, "secret": audit, "z": order} {
+		_, err := w.Start(f.ctx(), id, 0, flow.StartOptions{Labels: customer("7")})
+		require.NoError(f.t, err)
+	}
+}
+
+func TestListCursorHasNoIDOfASkippedRun(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		startAroundASecret(f, e)
+		requireNoSkippedIDInCursors(f, e, "z", "a")
+	})
+}
+
+func TestListCursorHasNoIDOfASkippedRunIfThePageIsCutShort(t *testing.T) {
+	mongotest.SkipIfShort(t, "stores 5,000 runs")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		startAroundASecret(f, e)
+		f.cloneRuns(0, 5000, "secret")
+		f.cloneRuns(6000, 6001, "a")
+		requireNoSkippedIDInCursors(f, e, "z", "a", "a-6000")
+
+		runs := f.client.Database(f.db).Collection("flow_executions")
+		_, err := runs.UpdateMany(f.ctx(), bson.M{}, bson.M{"$set": bson.M{"run.started_at": float64(f.clock.Now().Unix())}})
+		require.NoError(t, err)
+		requireNoSkippedIDInCursors(f, e, "z", "a-6000", "a")
+
+		_, err = runs.UpdateMany(f.ctx(), bson.M{}, bson.M{"$unset": bson.M{"run": 1}}) // the field is absent in older runs
+		require.NoError(t, err)
+		requireNoSkippedIDInCursors(f, e, "z", "a-6000", "a")
 	})
 }
 

@@ -139,7 +139,7 @@ type replayHandler struct {
 func (h replayHandler) mode() logMode {
 	c := h.branch
 	// The function's deferred calls run each time that its branch stops, and must not log each time.
-	if c.activation.dryRuns.isActive() || c.stopped.Load() {
+	if c.activation.isDryRun() || c.stopped.Load() {
 		return logNothing
 	}
 	// During a call, the line usually comes from a step. It can also come from a branch that uses its parent's logger. The mode of that branch

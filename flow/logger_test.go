@@ -34,7 +34,7 @@ func (s *rewindSaga) wake() {
 }
 
 func TestLoggerWritesEachLineOnce(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(func(c *flow.Context) error {
 			defer c.Logger().Info("line", "text", "deferred")
 			return inOrder(
@@ -56,7 +56,7 @@ func TestLoggerWritesEachLineOnce(t *testing.T) {
 }
 
 func TestLoggingIsNoDeploy(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), awaitParcel, awaitParcel)
 
 		s.deploy(logLine("start"), s.step("a"), logLine("a"), awaitParcel, logLine("shipped"), awaitParcel)
@@ -70,7 +70,7 @@ func TestLoggingIsNoDeploy(t *testing.T) {
 }
 
 func TestLoggerWritesTheLinesBeforeACancelledChildOnce(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
 		nap := flow.Register(e, "nap", func(c *flow.Context, _ int) (int, error) { return 0, flow.Sleep(c, "nap", time.Hour) })
 		child := func(id string) call {
@@ -94,7 +94,7 @@ func TestLoggerWritesTheLinesBeforeACancelledChildOnce(t *testing.T) {
 }
 
 func TestLoggerWritesTheLinesAfterAChildOnce(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
 		nap := flow.Register(e, "nap", func(c *flow.Context, hours int) (int, error) {
 			return hours, flow.Sleep(c, "nap", time.Duration(hours)*time.Hour)
@@ -128,7 +128,7 @@ func TestLoggerWritesTheLinesAfterAChildOnce(t *testing.T) {
 }
 
 func TestLoggerWritesEveryAttemptOfAStepAndTheLineAfterAResolvedOne(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(logLine("start"), func(c *flow.Context) error {
 			log := c.Logger()
 			return flow.Do(c, "a", func(context.Context) error {
@@ -147,7 +147,7 @@ func TestLoggerWritesEveryAttemptOfAStepAndTheLineAfterAResolvedOne(t *testing.T
 }
 
 func TestLoggerRepeatsOnlyTheLinesBeforeACrashedStep(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		calls := []call{logLine("start"), s.request("a"), logLine("a"), s.request("b"), logLine("b"), s.request("c"), logLine("c"), awaitParcel}
 		s.beginAndFreezeIn("c", calls...) // that process has another log
 
@@ -160,7 +160,7 @@ func TestLoggerRepeatsOnlyTheLinesBeforeACrashedStep(t *testing.T) {
 }
 
 func TestLoggerKeepsAttributesGroupsAndLevels(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(func(c *flow.Context) error {
 			c.Logger().Debug("hidden")
 			c.Logger().With("order", 7).WithGroup("bill").Warn("late", "days", 3)
@@ -172,7 +172,7 @@ func TestLoggerKeepsAttributesGroupsAndLevels(t *testing.T) {
 }
 
 func TestLoggerWritesTheFirstLineOfEachItemOnce(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(logLine("start"), func(c *flow.Context) error {
 			_, err := flow.Map(c, "m", []int{0, 1, 2}, 1, func(c *flow.Context, i, _ int) (int, error) {
 				return 0, inOrder(logLine(fmt.Sprint(i)), sleepFor(fmt.Sprint(i), time.Hour), logLine("slept"))(c)
@@ -189,7 +189,7 @@ func TestLoggerWritesTheFirstLineOfEachItemOnce(t *testing.T) {
 }
 
 func TestAddingVersionOrNowRepeatsNoLine(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(logLine("start"), s.step("a"), logLine("a"), awaitParcel)
 
 		version := func(c *flow.Context) error { flow.Version(c, 1); return nil }
@@ -202,7 +202,7 @@ func TestAddingVersionOrNowRepeatsNoLine(t *testing.T) {
 }
 
 func TestLoggerWritesALineThatAPanicHasPrevented(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(logLine("start"), s.step("a"), func(*flow.Context) error { panic("bug") }, logLine("a"), s.step("b"))
 
 		s.deploy(logLine("start"), s.step("a"), logLine("a"), s.step("b"))

@@ -15,8 +15,9 @@ import (
 // Map calls fn for each item, in order and with at most limit items in progress, and returns the results in that order. Each item is a
 // branch as in Parallel, and the next one begins as soon as any has succeeded. An item that waits is still in progress.
 //
-// name must be unique among the run's calls of Map, and limit must be positive. fn must put i or the item into the names of its calls.
-// items must have the same order on every replay. If both limit and len(items) exceed 50,000, the run is blocked; see Parallel.
+// name must be unique among the run's calls of Map, and limit must be positive. fn must put the item, or else i, into the names of its
+// calls. items must have the same order on every replay. The run is blocked if an item reaches a call that another of the items has made,
+// or if both limit and len(items) exceed 50,000; see Parallel.
 //
 // After an error or a cancellation, no further item begins, except those that a crashed process may have begun. Map waits for the items in
 // progress, and joins their errors in order. It returns ErrCancelled if a cancellation has kept items from beginning. The result of an item
@@ -34,7 +35,9 @@ func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c 
 	c.checkBranchCount("Map", "limit", min(limit, len(items)))
 	p := c.newMapCall(runformat.MapKind.Call(name), len(items), limit)
 	results := make([]Out, len(items))
+	hashed := hashItems(c, items)
 	p.itemFunc = func(branch *Context, i int) error {
+		branch.items = c.itemsWith(hashed[i])
 		out, err := fn(branch, i, items[i])
 		if err == nil {
 			results[i] = out
@@ -235,36 +238,22 @@ func (p *mapCall) handleItemEvent(event mapItemEvent) {
 
 func (p *mapCall) isCancelled() bool {
 	c := p.caller
-	return !c.sawCancel && !c.activation.dryRuns.isActive() && c.recentRun(time.Time{}).Cancel
+	return !c.sawCancel && !c.activation.isDryRun() && c.recentRun(time.Time{}).Cancel
 }
 
-// stopBeginningItems commits that no further item may begin, so that every replay agrees. The exception is a cancelled run in which a
-// deploy has put the remaining items before a completed step. The Map then continues, so that the workflow can reach and undo that step.
+// stopBeginningItems commits that no further item may begin, so that every replay agrees.
 func (p *mapCall) stopBeginningItems() {
 	c := p.caller
 	p.mustStopNewItems = false
 	if p.Begun == p.totalItems {
 		return
 	}
-	if !p.hasFailure && p.isCancelled() && p.nextItemPrecedesCheckpoint() {
-		p.maxItemsToBegin = len(p.items) + p.unusedConcurrency
-		return
-	}
 	p.Stopped = true
 	p.Cancelled = !p.hasFailure
-	if !c.activation.dryRuns.isActive() {
+	if !c.activation.isDryRun() {
 		p.recordState()
 		c.saveOrYield(func(r *run) bool { return r.Maps[p.name] == p.MapState })
 	}
-}
-
-// nextItemPrecedesCheckpoint reports whether the replay has yet to reach a checkpoint in the next item, or in the code after the Map.
-func (p *mapCall) nextItemPrecedesCheckpoint() bool {
-	c := p.caller
-	own := p.caller.path
-	defer func() { c.path = own }()
-	c.path = c.pathOfBranch(p.Begun)
-	return c.activation.dryRuns.precedesCheckpoint(c, p.name)
 }
 
 func (p *mapCall) joinItems() error {
@@ -358,9 +347,10 @@ func (m mapStates) applyLocked(r *run) {
 	}
 }
 
-// origin returns the branch of the current call, for its checkpoint. In a Map, it adds the Map's name and how many items have begun.
+// origin returns the branch and the items of the current call, for its checkpoint. In a Map, it adds the Map's name and how many items
+// have begun.
 func (c *Context) origin() runformat.Origin {
-	o := runformat.Origin{Branch: string(c.path)}
+	o := runformat.Origin{Branch: string(c.path), Item: c.itemHashes()}
 	if i := c.mapItem; i != nil {
 		o.MapName = i.owner.name
 		o.BegunItems = int(i.owner.begunInThisActivation.Load())

@@ -110,7 +110,7 @@ func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
 		var hasFailed atomic.Bool
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
 			results, err := mapOver(c, 20, 3, func(c *flow.Context, i int) error {
-				if i == 1 && f.clock.Now().Hour() > 0 {
+				if i == 1 && f.clock.Now().Hour() > 0 && !flow.IsDryRun(c) {
 					awaitClosed(f, failed)
 				}
 				_ = begun.do(c, fmt.Sprint(i))
@@ -135,7 +135,7 @@ func TestMapFinishesTheBegunItemsAfterAnErrorOnEveryReplay(t *testing.T) {
 
 		f.requireStatus(e, "run", "DONE")
 		require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "5", "6"}, begun.all())
-		require.Equal(t, slices.Repeat([]string{"[0 2 3 4 5 6 7 0] declined"}, 3), replays.all())
+		require.Equal(t, slices.Repeat([]string{"[0 2 3 4 5 6 7 0] declined"}, 5), replays.all(), "three replays and two dry runs")
 	})
 }
 
@@ -192,23 +192,6 @@ func TestResumeContinuesAMapWithItsRemainingItems(t *testing.T) {
 
 		require.Equal(t, []int{1, 2, 3, 4, 5}, result(f, run))
 		require.Equal(t, []string{"0", "1", "1", "2", "3", "3", "4"}, steps.all())
-	})
-}
-
-func TestCancelLetsAMapThatADeployPutBeforeAStoredResultFinish(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		var steps stepJournal
-		f.drain(startCall(f, steps.order(waitFor("shipped"))))
-		e := deployCall(f, inOrder(func(c *flow.Context) error {
-			_, err := mapOver(c, 3, 1, func(c *flow.Context, i int) error { return steps.do(c, fmt.Sprint(i)) })
-			return err
-		}, steps.order(waitFor("shipped"))))
-		require.NoError(t, e.Cancel(f.ctx(), "run"))
-
-		f.drain(e)
-
-		require.Equal(t, []string{"charge", "0", "1", "2", "refund"}, steps.all())
 	})
 }
 
@@ -375,14 +358,13 @@ func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 	addedSleep := func(i int) call { return sleepFor(fmt.Sprint(i), time.Hour) }
 	nothing := func(int) call { return inOrder() }
 	for name, deploy := range map[string]struct {
-		limit, begun  int
-		before, after func(int) call
+		limit, begun int
+		after        func(int) call
 	}{
-		"same calls":  {2, 5, nothing, nothing},
-		"lower limit": {1, 5, nothing, nothing},
-		"step before": {2, 6, addedStep, nothing},
-		"step after":  {2, 6, nothing, addedStep},
-		"sleep after": {2, 6, nothing, addedSleep},
+		"same calls":  {2, 5, nothing},
+		"lower limit": {1, 5, nothing},
+		"added step":  {3, 7, addedStep}, // with a lower limit, the dry run would not get to item 3
+		"added sleep": {3, 7, addedSleep},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
@@ -390,37 +372,31 @@ func TestMapFinishesTheItemsOfACrashedProcessAfterAnError(t *testing.T) {
 				crashInMap(f, &steps)
 
 				results := finishFailingMap(f, deploy.limit, func(c *flow.Context, i int) error {
-					return inOrder(deploy.before(i), steps.step(fmt.Sprint(i)), deploy.after(i))(c)
+					return inOrder(steps.step(fmt.Sprint(i)), deploy.after(i))(c)
 				})
 
-				require.Equal(t, append([]int{0, 2, 3, 4, 5, 6}[:deploy.begun], make([]int, 9-deploy.begun)...), results)
-				require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4", "5"}[:deploy.begun+1], steps.all())
+				require.Equal(t, append([]int{0, 2, 3, 4, 5, 6, 7}[:deploy.begun], make([]int, 9-deploy.begun)...), results)
+				require.ElementsMatch(t, []string{"0", "1", "2", "3", "4", "4", "5", "6"}[:deploy.begun+1], steps.all())
 			})
 		})
 	}
 }
 
-func TestMapFindsItsLastItemAfterACrashAndADeploy(t *testing.T) {
+func TestMapIsBlockedIfAnAddedCallKeepsItFromAFinishedItem(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
-		items := func(all ...call) call {
-			return func(c *flow.Context) error {
-				_, err := mapOver(c, len(all), 1, func(c *flow.Context, i int) error { return all[i](c) })
-				return err
-			}
-		}
-		crashed := newFreezingProcess(f)
-		crashes := func(c *flow.Context) error { return steps.do(c, "2", crashed.freeze) }
-		start(f, registerProcedure(crashed.Engine, "job", items(steps.step("0"), steps.step("1"), crashes)), "run", 0)
-		require.True(t, crashed.drainUntilFrozen(1))
-		declines := func(c *flow.Context) error {
-			return flow.Do(c, "check", func(context.Context) error { return mongostore.Permanent(errors.New("declined")) })
-		}
+		crashInMap(f, &steps)
 
-		f.drain(deployCall(f, items(inOrder(steps.step("0"), steps.step("added")), inOrder(steps.step("1"), declines), steps.step("2"))))
+		e := deployFunc(f, func(c *flow.Context) ([]int, error) {
+			return mapOver(c, 9, 2, func(c *flow.Context, i int) error {
+				return inOrder(steps.step(fmt.Sprint(i)), steps.step(fmt.Sprint("added ", i)))(c)
+			})
+		})
+		f.drain(e)
 
-		require.Equal(t, []string{"0", "1", "2", "added", "2"}, steps.all())
+		requireBlockedBy(f, e, "run", missesCall("step 2"))
+		require.ElementsMatch(t, []string{"0", "1", "2", "3", "4"}, steps.all())
 	})
 }
 

@@ -27,6 +27,8 @@ type outcome struct {
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
 	switch _, continues := err.(*continueAsNewError); {
+	case continues && c.sawCancel: // the function has dropped ErrCancelled, and a subscription would go on billing
+		o.cancel()
 	case continues:
 	case err == nil:
 		o.status = runformat.Done
@@ -44,6 +46,13 @@ func (c *Context) newOutcome(value payload, err error) outcome {
 		o.failedCalls = c.resumableCalls(err)
 	}
 	return o
+}
+
+// cancel turns the outcome of ContinueAsNew into a cancellation.
+func (o *outcome) cancel() {
+	o.status = runformat.Cancelled
+	o.message = ErrCancelled.Error()
+	o.value = payload{}
 }
 
 // resumableCalls returns the failed steps and children in err, for Resume to retry. It returns nil if the function has made another call
@@ -121,7 +130,7 @@ func (a *activation) commitOutcome(o outcome) error {
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
-			if bug == nil && r.Blocked.Pending { // GuardSignals has held a wait, which blocks the run; see applyFinalProgress
+			if bug == nil && r.Blocked.Pending { // an unread signal holds a wait, which blocks the run; see applyFinalProgress
 				a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
 			}
 			a.afterCommit(&r, finished, o)
@@ -155,7 +164,7 @@ func (a *activation) applyOutcome(ctx context.Context, r *run, ch *mongostore.Ch
 	case isDue:
 		r.activate(ch)
 	default:
-		a.locked(func() { r.suspend(ch, a.children.pendingCallsLocked(), a.now()) })
+		a.locked(func() { r.suspend(ch, a.children.pendingCallsLocked()) })
 	}
 	r.setCleanVersion(isClean)
 	return nil, nil
@@ -166,9 +175,6 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	a.applyProgressLocked(r)
-	if bug == nil && o.returned && !r.IsUndoing() {
-		a.applyUnreachedPaymentsLocked(r)
-	}
 	a.stream.ApplyTo(&r.Stream)
 	r.setZone(a.calls.schedulePosition)
 	a.tickets.dropUnusedLocked(r, bug != nil || o.returned)
@@ -188,7 +194,7 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	if bug != nil {
 		r.Failing = bug.toFailing(r.Blocked.Since)
 	}
-	// A wait that GuardSignals holds blocks the run too. Unlike a bug, it has stopped no other branch. The other branches keep their tickets,
+	// A held wait blocks the run too. Unlike a bug, it has stopped no other branch. The other branches keep their tickets,
 	// because one of them may still read the signal that holds the wait.
 	if heldWait != nil && bug == nil && !isDue {
 		r.Blocked = a.blockedState(heldWait)
@@ -200,13 +206,6 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	next := a.newGeneration(o.value)
 	r.keepFirstArguments(next.Generation)
-	if o.sawCancel {
-		r.clearCancellation()
-	}
-	if receipt := &r.CancelReceipt; receipt.ValidIn == r.Generation && (o.sawCancel || receipt.Ended) {
-		receipt.ValidIn = next.Generation
-		receipt.Ended = true
-	}
 	r.Cancelled = r.CurrentCancellation()
 	if !r.Cancelled.At.IsZero() {
 		r.Cancelled.ValidIn = next.Generation
@@ -217,7 +216,7 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 		r.Signals = slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return s.Number <= a.signals.lastTaken })
 	})
 	next.InheritedCancel = r.Cancel
-	r.endPeriod(runformat.EndedByContinue, next.Generation, a.history.Count(), a.now())
+	r.endPeriod(runformat.EndedByContinue, next.Generation, a.history.Count(), a.opts.KeepPeriods, a.now())
 	r.GenerationState = next
 	r.Restarts++
 	r.activate(ch)
@@ -246,8 +245,9 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	if r.ChildrenAbandoned {
 		o.failedCalls = nil
 	}
-	if o.status == runformat.Done { // the run cannot be resumed, and its result may need the space
+	if o.status == runformat.Done && r.FirstInput.Size()+o.value.Size() > maxInputOrResultBytes { // the result may need the space
 		r.FirstInput = payload{}
+		r.FirstOptions = runformat.FirstOptions{}
 	}
 	r.Result = o.value
 	r.finish(ch, o.status, o.message)
@@ -273,7 +273,7 @@ func (a *activation) afterCommit(r, finished *run, o outcome) {
 		a.waiters.notify(r)
 	}
 	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
-		a.logOutcome(cmp.Or(finished, r), o)
+		a.logMaskedFailures(o)
 	}
 	if finished != nil {
 		a.warnOfUnreadSignals(finished, finished.Signals)
@@ -287,8 +287,14 @@ func (a *activation) afterCommit(r, finished *run, o outcome) {
 		a.nudgeLimitIfQueued(a.ctx, r)
 	case r.Generation == a.initial.Generation:
 		a.histories.Put(a.history)
-	case o.sawCancel:
-		a.cfg.Logger.Warn("flow: ContinueAsNew has ended a cancellation; to stop the run, return ErrCancelled or use Terminate",
-			"run", r.ID, "workflow", r.DefinitionID, "call", r.CancelReceipt.Call)
+	}
+}
+
+// logMaskedFailures logs the failed steps that the status CANCELLED would hide. It is not rate-limited, because an operator must check
+// each such run.
+func (a *activation) logMaskedFailures(o outcome) {
+	if len(o.maskedFailures) > 0 {
+		a.cfg.Logger.Error("flow: a cancelled workflow has returned the errors of failed steps; check whether its clean-up is complete",
+			"run", a.initial.ID, "workflow", a.initial.DefinitionID, "steps", quoteNames(o.maskedFailures))
 	}
 }

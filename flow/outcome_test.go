@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -117,7 +115,7 @@ func TestActivationSeesChangesSinceThePreviousOneUnderItsLease(t *testing.T) {
 	})
 }
 
-func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
+func TestContinueAsNewBeginsNoStepOfACancelledRun(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
@@ -136,9 +134,11 @@ func TestContinueAsNewKeepsOnlyAnUndeliveredCancel(t *testing.T) {
 		start(f, w, "undelivered", true)
 		f.drain(e)
 
-		f.requireStatus(e, "delivered", "DONE")
+		f.requireStatus(e, "delivered", "CANCELLED")
 		f.requireStatus(e, "undelivered", "CANCELLED")
-		require.Equal(t, []string{"second round of delivered"}, steps.all())
+		require.Empty(t, steps.all())
+		require.Equal(t, []string{"step work: result", "signal never#1: cancelled"}, f.checkpoints(e, "delivered"))
+		require.Equal(t, []string{"step second round of undelivered: cancelled"}, f.checkpoints(e, "undelivered"))
 	})
 }
 
@@ -182,35 +182,22 @@ func TestContinueAsNewOfOneBranchDoesNotSwallowTheCancelOfAnother(t *testing.T) 
 	})
 }
 
-func TestContinueAsNewWarnsWhenItEndsACancellation(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	for call, swallow := range map[string]func(*flow.Context){
-		"step remind": func(c *flow.Context) { _ = new(stepJournal).do(c, "remind") },
-		"map remind": func(c *flow.Context) {
-			_, _ = flow.Map(c, "remind", []int{1, 2, 3}, 1, func(c *flow.Context, i, _ int) (int, error) {
-				return 0, flow.Do(c, fmt.Sprint(i), func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
+func TestContinueAsNewDoesNotEndACancellationThatTheFunctionHasDropped(t *testing.T) {
+	rewindVariants(t, map[string]call{
+		"step": new(stepJournal).step("remind"),
+		"Map": func(c *flow.Context) error {
+			_, err := mapOver(c, 3, 1, func(c *flow.Context, i int) error {
+				return flow.Do(c, fmt.Sprint(i), func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
 			})
+			return err
 		},
-	} {
-		t.Run(call, func(t *testing.T) {
-			onAnyServer(t, func(t *testing.T, f *fixture) {
-				var log mongotest.LogBuffer
-				e := f.engineOn(f.client, mongostore.Config{Clock: f.clock, Logger: slog.New(slog.NewTextHandler(&log, nil))}, flow.Options{})
-				run := start(f, flow.Register(e, "w", func(c *flow.Context, month int) (int, error) {
-					swallow(c)
-					if err := flow.Sleep(c, "month", time.Hour); err != nil || month == 3 {
-						return month, err
-					}
-					return 0, flow.ContinueAsNew(month + 1)
-				}), "r", 0)
-				require.NoError(t, e.Cancel(f.ctx(), "r"))
+	}, func(t *testing.T, s *rewindSaga, remind call) {
+		s.deploy(func(c *flow.Context) error { _ = remind(c); return nil }, s.step("bill"), sleepFor("month", time.Hour), continueAsNew)
+		start(s.fixture, s.w, "r", 0)
+		s.cancel()
 
-				f.clock.RunUntilIdle(t, e)
+		s.clock.RunUntilIdle(t, s.e)
 
-				require.Equal(t, 3, result(f, run), "the cancellation is not delivered twice")
-				require.Regexp(t, `WARN.*ContinueAsNew has ended a cancellation.*Terminate.*run=r.*call="`+call, log.String())
-				require.Equal(t, 1, strings.Count(log.String(), "has ended a cancellation"))
-			})
-		})
-	}
+		s.requireOutcome("CANCELLED", "bill")
+	})
 }

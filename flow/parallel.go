@@ -42,7 +42,7 @@ func Parallel(c *Context, branches ...func(*Context) error) error {
 
 // ForEach calls fn for each item, in a Parallel of at most limit branches. Branch j takes the items j, j+limit and so
 // on, until its first error, so a slow item delays the later items of its branch. Map avoids that. limit must be positive.
-// fn must put i or the item into the names of its calls. If both limit and len(items) exceed 50,000, the run is blocked; see Parallel.
+// The rules for the names of calls, the order of items and their number are those of Map.
 func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int, item T) error) error {
 	c.beginCall()
 	defer c.endCall()
@@ -54,8 +54,10 @@ func ForEach[T any](c *Context, items []T, limit int, fn func(c *Context, i int,
 	}
 	limit = min(limit, len(items))
 	c.checkBranchCount("ForEach", "limit", limit)
+	hashed := hashItems(c, items)
 	return c.runBranches(limit, func(branch *Context, first int) error {
 		for i := first; i < len(items); i += limit {
+			branch.items = c.itemsWith(hashed[i])
 			if err := fn(branch, i, items[i]); err != nil {
 				return err
 			}
@@ -112,6 +114,7 @@ func (c *Context) newBranch(index int) *Context {
 	inherited.resumableFailures = nil
 	inherited.passedActions = nil
 	branch := &Context{activation: c.activation, branchState: inherited, path: c.pathOfBranch(index), hasMadeCall: true, mapItem: c.mapItem}
+	branch.items = c.items
 	branch.log.inherit(&c.log)
 	return branch
 }

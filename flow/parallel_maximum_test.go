@@ -73,7 +73,7 @@ func TestRunWithTooManyBranchesContinuesAfterADeploy(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		deploy := func(limit int) (*flow.Engine, *flow.Workflow[int, int]) {
-			e := f.engine(flow.Options{Strict: true})
+			e := f.engine(flow.Options{})
 			charge := flow.RegisterAction(e, "charge",
 				func(context.Context, int) (int, error) { steps.add("charge"); return 0, nil },
 				func(context.Context, int, int) error { steps.add("refund"); return nil },

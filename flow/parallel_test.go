@@ -407,8 +407,11 @@ func TestBranchesContinueAfterASiblingWasStuck(t *testing.T) {
 					func(c *flow.Context) error { defer release(); return awaitBareSignal(c, "never") },
 					inOrder(test.wait, func(c *flow.Context) error { return new(stepJournal).do(c, "next", func() { close(continued) }) }),
 					func(c *flow.Context) error {
-						return flow.ForEach(c, make([]struct{}, 1<<30), 2, func(c *flow.Context, i int, _ struct{}) error {
-							return flow.Do(c, fmt.Sprint(i), work)
+						return flow.ForEach(c, []string{"a", "b"}, 2, func(c *flow.Context, _ int, item string) (err error) {
+							for i := 0; err == nil; i++ {
+								err = flow.Do(c, fmt.Sprint(item, i), work)
+							}
+							return err
 						})
 					},
 				)), "r", 0)

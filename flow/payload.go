@@ -1,11 +1,13 @@
 package flow
 
 import (
+	"bytes"
 	"context"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"strings"
 
@@ -205,4 +207,51 @@ func (r *run) packIfNearlyFull() {
 	if snapshot, _ := codec.EncodeJSONUnchecked(r); len(snapshot) > maxUnpackedSnapshotBytes {
 		r.packPayloads()
 	}
+}
+
+// isSameInput reports whether passed repeats stored, as codec.ChangesStoredValue defines it. It also reports true if either does not decode
+// into a T, because no difference is known then.
+func isSameInput[T any](e *Engine, stored, passed payload) (isSame bool) {
+	if stored.JSON == passed.JSON && bytes.Equal(stored.Binary, passed.Binary) {
+		return true
+	}
+	defer func() {
+		if recover() != nil { // a codec or a method of T may panic on an older value
+			isSame = true
+		}
+	}()
+	before, storedErr := decodeAs[T](e, stored)
+	after, passedErr := decodeAs[T](e, passed)
+	if storedErr != nil || passedErr != nil || reflect.DeepEqual(before, after) {
+		return true
+	}
+	return !codec.ChangesStoredValue(e.toGenericJSON(stored), e.encodeAsJSON(before), e.encodeAsJSON(after), reflect.TypeFor[T]())
+}
+
+// encodeAsJSON returns v as JSON, with the members that Config.Codec would store if those can be known. It returns nil after an error.
+func (e *Engine) encodeAsJSON(v any) []byte {
+	p, _ := e.encode("value", v, nil, math.MaxInt) // after an error, p does not decode
+	text := e.toGenericJSON(p)
+	if text != nil {
+		return text
+	}
+	text, err := codec.EncodeJSONUnchecked(v)
+	if err != nil {
+		return nil
+	}
+	return text
+}
+
+// toGenericJSON converts the output of Config.Codec to JSON. It returns nil if the codec cannot decode into an interface.
+func (e *Engine) toGenericJSON(p payload) (text []byte) {
+	defer func() { _ = recover() }() // a codec that supports only certain types may panic on an interface
+	var raw json.RawMessage
+	if e.decode(p, &raw) == nil && json.Valid(raw) { // a codec that wraps JSON would round big integers in an interface
+		return raw
+	}
+	var generic any
+	if e.decode(p, &generic) == nil {
+		text, _ = json.Marshal(generic)
+	}
+	return text
 }

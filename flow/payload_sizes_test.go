@@ -99,6 +99,7 @@ func TestRunWithLargestInputTakesAllSignalsAndCanBeStopped(t *testing.T) {
 		var input json.RawMessage
 		start(f, flow.Register(e, "job", func(c *flow.Context, in json.RawMessage) (int, error) {
 			input = in
+			c.ExpectSignals(longestSignalName)
 			_, _ = flow.WaitForSignal[int](c, "cancelled", 0)
 			return flow.WaitForSignal[int](c, "terminated", 0)
 		}), "run", value)

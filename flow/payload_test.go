@@ -255,13 +255,13 @@ func (b *displayedBill) MarshalJSON() ([]byte, error) {
 }
 
 // An older value can lack the form of its marshaler, and can have half of a surrogate pair.
-func TestStrictRunContinuesWithAValueThatIsNowRefused(t *testing.T) {
+func TestRunContinuesWithAValueThatIsNowRefused(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		type input struct {
 			Bill displayedBill
 			Note json.RawMessage
 		}
-		e := f.engine(flow.Options{Strict: true})
+		e := f.engine(flow.Options{})
 		w := flow.Register(e, "job", func(_ *flow.Context, in input) (int, error) { return in.Bill.Cents, nil })
 		_, err := w.Start(f.ctx(), "run", input{Bill: displayedBill{4200}})
 		requireInvalidField(t, err, "in.Bill")

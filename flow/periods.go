@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Period is an ended part of a run's life, whose input and checkpoints Options.KeepPeriods has kept.
+// Period is an ended part of a run's life, whose input and checkpoints the run has kept. See Options.KeepPeriods.
 type Period struct {
 	// Number counts the run's periods from 1. A number that Description.EndedPeriods skips belongs to a period that was not kept.
 	Number int
@@ -84,9 +84,12 @@ const (
 	maxOrphans     = 2 * maxKeptPeriods // caps run.Orphans; if deletions keep failing, the hourly cleanup deletes the older generations
 )
 
-// endPeriod adds the current period to r.EndedPeriods. next is the generation that will follow it. Only the latest r.KeepPeriods periods
-// stay in that list. The generations of the others go to r.Orphans, so that their checkpoints are deleted.
-func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now time.Time) {
+// endPeriod adds the current period to r.EndedPeriods. next is the generation that will follow it. Only the latest periods stay in that
+// list: at most maxKeptPeriods, of which ContinueAsNew has ended at most maxContinued. The generations of the others go to r.Orphans, so
+// that their checkpoints are deleted.
+//
+// A rerun or a rewind passes maxKeptPeriods, because its caller, such as the mongostore command, may lack the workers' KeepPeriods.
+func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints, maxContinued int, now time.Time) {
 	period := runformat.EndedPeriod{
 		Number: r.PeriodNumber(), Generation: r.Generation, Next: next, StartedAt: r.periodStartedAt().UTC(), EndedAt: now,
 		EndedBy: endedBy, Checkpoints: checkpoints, LacksKeys: r.LacksKeys(),
@@ -94,10 +97,21 @@ func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints int, now
 	if runformat.IsFinished(r.Status) {
 		period.Status = r.Status
 	}
-	all := append(slices.Clip(r.EndedPeriods), period)
-	dropped := len(all) - min(max(r.KeepPeriods, 0), len(all))
-	r.Orphans = slices.Concat(r.Orphans, r.KeptGenerations()[:dropped])
-	r.EndedPeriods = all[dropped:]
+	keepsNone := r.holdsSchedule() // its periods are only sleeps
+	var kept []runformat.EndedPeriod
+	for _, p := range slices.Backward(append(slices.Clip(r.EndedPeriods), period)) {
+		isContinued := p.EndedBy == runformat.EndedByContinue
+		if isContinued {
+			maxContinued--
+		}
+		if keepsNone || len(kept) == maxKeptPeriods || isContinued && maxContinued < 0 {
+			r.Orphans = append(slices.Clip(r.Orphans), p.Generation)
+		} else {
+			kept = append(kept, p)
+		}
+	}
+	slices.Reverse(kept)
+	r.EndedPeriods = kept
 	r.Orphans = r.Orphans[max(len(r.Orphans)-maxOrphans, 0):]
 }
 
@@ -130,18 +144,6 @@ func (r *run) periodStartedAt() time.Time {
 	return cmp.Or(r.CurrentRewind().At, r.Generation.Timestamp())
 }
 
-// periodsToKeep returns the engine's KeepPeriods, except for a schedule, whose periods are only sleeps.
-func (e *Engine) periodsToKeep(r *run) int {
-	if e.opts.KeepPeriods == 0 || r.holdsSchedule() {
-		return 0
-	}
-	return e.opts.KeepPeriods
-}
-
-// raiseKeepPeriods applies this engine's KeepPeriods to r before a rerun or a rewind, but never lowers the stored number. Otherwise a
-// rewind from the mongostore command or a web server, where the option is usually 0, would delete all periods that the workers have kept.
-func (e *Engine) raiseKeepPeriods(r *run) { r.KeepPeriods = max(r.KeepPeriods, e.periodsToKeep(r)) }
-
 // deleteOrphans deletes the checkpoints of the generations in the run's Orphans. The activation's next commit then clears that list. The
 // process that ended a generation may not have deleted them: it may have crashed, or called Start in a transaction that could still abort.
 func (a *activation) deleteOrphans() {
@@ -153,7 +155,6 @@ func (a *activation) deleteOrphans() {
 }
 
 func (a *activation) applyPeriods(r *run) {
-	r.KeepPeriods = a.periodsToKeep(r)
 	if a.hasDeletedOrphans {
 		r.Orphans = nil
 	}

@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -238,7 +239,7 @@ func TestRerunAndRewindEndAPeriod(t *testing.T) {
 					{"Rerun", rerunRun, []int{1}},
 					{"Rewind", func() { rewindPaused(f, caller, "step count") }, []int{1, 2}},
 					{"Rerun", func() { signalWithStart(f, w, "a") }, []int{1, 2, 3}},
-					{"Rerun", rerunRun, []int{2, 3, 4}},
+					{"Rerun", rerunRun, []int{1, 2, 3, 4}},
 				} {
 					if f.drain(worker); f.describe(worker, "r").Summary.Status != "DONE" {
 						finishCounter(f, worker)
@@ -264,7 +265,8 @@ func TestRerunAndRewindEndAPeriod(t *testing.T) {
 func TestStartOverEndsAPeriod(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		worker, w := f.engine(flow.Options{KeepPeriods: 2}), registerCounter(f.engine(flow.Options{}), nil)
+		worker := f.engine(flow.Options{})
+		w := registerCounter(f.engine(flow.Options{}), nil)
 		registerCounter(worker, new(stepJournal))
 		for _, item := range []string{"a", "b", "c", "d"} { // each run reads one, and starts over
 			signalWithStart(f, w, item)
@@ -273,7 +275,7 @@ func TestStartOverEndsAPeriod(t *testing.T) {
 		f.drain(worker)
 
 		f.requireStatus(worker, "r", "DONE")
-		f.requirePeriods(worker, 2, 3)
+		f.requirePeriods(worker, 1, 2, 3)
 		for number, item := range map[int]string{2: "b", 3: "c", 4: "d"} {
 			d := f.describePeriod(worker, number)
 			require.Equal(t, number, valueOfCheckpoint[int](t, d.Checkpoints[0]))
@@ -281,7 +283,7 @@ func TestStartOverEndsAPeriod(t *testing.T) {
 		}
 		now := f.clock.Now()
 		require.Equal(t, flow.Period{Number: 3, StartedAt: now, EndedAt: now, EndedBy: "Rerun", Status: "DONE"},
-			f.describe(worker, "r").EndedPeriods[1])
+			f.describe(worker, "r").EndedPeriods[2])
 	})
 }
 
@@ -289,7 +291,6 @@ func TestEndedPeriodShowsItsFailureAndItsUndoneActions(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		s := newSaga(f)
-		s.opts.KeepPeriods = 1
 		s.begin(s.charge("book"), func(c *flow.Context) error { return declineStep(c, "ship") })
 		failed := f.describe(s.e, "r")
 
@@ -303,39 +304,32 @@ func TestEndedPeriodShowsItsFailureAndItsUndoneActions(t *testing.T) {
 	})
 }
 
-func TestRerunInATransactionDropsCheckpointsOnlyIfItCommits(t *testing.T) {
-	t.Parallel()
+func TestRerunInATransactionEndsAPeriodOnlyIfItCommits(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	for kept, periods := range [][2][]int{{nil, nil}, {{1}, {2}}} {
-		t.Run(fmt.Sprint("KeepPeriods", kept), func(t *testing.T) {
-			withTransactions(t, func(t *testing.T, f *fixture) {
-				e := f.engine(flow.Options{KeepPeriods: kept})
-				w := registerCounter(e, new(stepJournal))
-				for range 2 {
-					startWith(f, w, "r", rerun)
-					finishCounter(f, e)
-				}
-				rerunAndReturn := func(outcome error) error {
-					return inUserTransaction(f, func(ctx context.Context) error {
-						if _, err := w.Start(ctx, "r", 0, rerun); err != nil {
-							return err
-						}
-						return outcome
-					})
-				}
-
-				require.ErrorIs(t, rerunAndReturn(errOrderRejected), errOrderRejected)
-				f.drain(e)
-				f.requirePeriods(e, periods[0]...)
-				require.Equal(t, 2*(kept+1), countStoredCheckpoints(f, "r"))
-
-				require.NoError(t, rerunAndReturn(nil))
-				f.drain(e)
-				f.requirePeriods(e, periods[1]...)
-				require.Equal(t, 2*kept+1, countStoredCheckpoints(f, "r"))
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerCounter(e, new(stepJournal))
+		for range 2 {
+			startWith(f, w, "r", rerun)
+			finishCounter(f, e)
+		}
+		rerunAndReturn := func(outcome error) error {
+			return inUserTransaction(f, func(ctx context.Context) error {
+				_, err := w.Start(ctx, "r", 0, rerun)
+				return cmp.Or(err, outcome)
 			})
-		})
-	}
+		}
+
+		require.ErrorIs(t, rerunAndReturn(errOrderRejected), errOrderRejected)
+		f.drain(e)
+		f.requirePeriods(e, 1)
+		require.Equal(t, 4, countStoredCheckpoints(f, "r"))
+
+		require.NoError(t, rerunAndReturn(nil))
+		f.drain(e)
+		f.requirePeriods(e, 1, 2)
+		require.Equal(t, 5, countStoredCheckpoints(f, "r"))
+	})
 }
 
 func TestCrashAfterContinueAsNewLeavesNoDroppedPeriod(t *testing.T) {
@@ -466,7 +460,7 @@ func TestKeptPeriodsAreDeletedWithTheirRun(t *testing.T) {
 func TestReplayReadsNoKeptPeriod(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		opts := flow.Options{KeepPeriods: 5, Strict: true}
+		opts := flow.Options{KeepPeriods: 5}
 		s, began := subscribe(f, f.engine(opts), time.Second), f.clock.Now()
 		s.endMonths(2)
 		periods := snapshotFields(f, s.e, "r")["ended_periods"].([]any)
@@ -655,7 +649,7 @@ func TestRerunKeepsThePeriodsInput(t *testing.T) {
 
 func TestAbortedRerunLeavesThePeriodAsItWas(t *testing.T) {
 	withAndWithoutCheckpoints(t, func(t *testing.T, f *fixture, calls ...call) {
-		e := f.engine(flow.Options{KeepPeriods: 1, Strict: true})
+		e := f.engine(flow.Options{KeepPeriods: 1})
 		w := registerCountdown(e, calls...)
 		start(f, w, "r", "a")
 		f.drain(e)

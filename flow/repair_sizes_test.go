@@ -53,7 +53,7 @@ func TestRepairAfter10000Checkpoints(t *testing.T) {
 		f.drain(e)
 		require.Equal(t, steps+5, result(f, run))
 		require.Equal(t, []int{9999, 10_000}, executed)
-		require.Equal(t, steps, countStoredCheckpoints(f, "r"))
+		require.Equal(t, 2*steps, countStoredCheckpoints(f, "r"), "the ended period is kept")
 	})
 }
 

@@ -254,8 +254,9 @@ func (r repairInvoice) finish(want ...string) {
 
 func (r repairInvoice) requireItems(want ...string) {
 	var got []string
-	for _, item := range r.describe().Items {
-		text := fmt.Sprint("discard ", item.Attempt)
+	items := r.describe().Items
+	for _, item := range items {
+		text := fmt.Sprint("discard ", item.Attempt-items[0].Position+1)
 		if !item.Discard {
 			require.NoError(r.t, item.Decode(&text))
 		}

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -45,13 +46,10 @@ func (w *Workflow[In, Out]) SignalWithStart(
 func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *signal, key string) (*Handle[Out], error) {
 	e := w.engine
 	r := new(run)
-	var dropped []signal
 	var replaced mongostore.Header
 	var inputs inputKeeper
-	opts := mongostore.UpdateOptions{EventID: key, Create: true}
-	err := e.updateInto(ctx, fresh.ID, r, opts, func(r *run, ch *mongostore.Changes) (err error) {
+	change := func(r *run, ch *mongostore.Changes) (err error) {
 		replaced = mongostore.Header{}
-		dropped = nil
 		before := *r
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
@@ -67,7 +65,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		}
 		if err == nil && s != nil {
 			s.AfterCancel = r.Cancel
-			dropped, err = e.addSignal(ctx, r, ch, *s)
+			err = e.addSignal(ctx, r, ch, *s)
 		}
 		if starts {
 			r.recordLastSignalAtRestart()
@@ -76,7 +74,10 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 			return err
 		}
 		return inputs.keep(ctx, e.queue, &before, r)
-	})
+	}
+	name := cmp.Or(s, new(signal)).Name
+	opts := mongostore.UpdateOptions{EventID: key, Create: true}
+	err := e.confirmIfEnded(ctx, fresh.ID, func() error { return e.tryUpdateUnlessRepeated(ctx, fresh.ID, r, name, opts, change) })
 	switch err = ignoreErrUnchanged(err); {
 	// The signals inherited from the old run leave no space for s. Start the new run without s, so that it reads them and a retry can succeed.
 	case errors.Is(err, ErrTooManySignals) && replaced.Version > 0:
@@ -87,12 +88,9 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 	case r.DefinitionID != fresh.DefinitionID:
 		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
 	}
-	e.warnOfDroppedSignals(r.ID, dropped)
 	e.warnIfReplacedRunFailed(replaced)
 	e.nudgeLimitIfQueued(ctx, r)
-	h := w.Handle(r.ID)
-	h.minVersion = r.Version
-	return h, nil
+	return w.handleOf(r), nil
 }
 
 func (e *Engine) warnIfReplacedRunFailed(replaced mongostore.Header) {
@@ -112,7 +110,6 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 	r.DefinitionID = fresh.DefinitionID
 	r.State = fresh.State
 	r.Stream = stream
-	r.UnreachedPayments = old.UnreachedPayments
 	r.Requests = old.requestsAfterRerun(e.now())
 	r.LastSignal = old.LastSignal
 	r.Wakeups = old.Wakeups
@@ -122,7 +119,6 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 			return err
 		}
 		r.Restarts = old.Restarts + 1
-		r.KeepPeriods = old.KeepPeriods
 		r.EndedPeriods = old.EndedPeriods
 		r.Orphans = old.Orphans
 	}
@@ -144,13 +140,9 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 	return nil
 }
 
-func (e *Engine) endPeriodByRerun(ctx context.Context, old, fresh *run) (err error) {
-	var checkpoints int
-	e.raiseKeepPeriods(old)
-	if old.KeepPeriods > 0 {
-		checkpoints, err = e.checkpoints.Count(mongox.WithoutSession(ctx), old.generationID())
-	}
-	old.endPeriod(runformat.EndedByRerun, fresh.Generation, checkpoints, e.now())
+func (e *Engine) endPeriodByRerun(ctx context.Context, old, fresh *run) error {
+	checkpoints, err := e.checkpoints.Count(mongox.WithoutSession(ctx), old.generationID())
+	old.endPeriod(runformat.EndedByRerun, fresh.Generation, checkpoints, maxKeptPeriods, e.now())
 	return err
 }
 

@@ -57,7 +57,7 @@ func TestRerunReplacesOnlyAFinishedRun(t *testing.T) {
 
 		requireWaitsFor(f, e, "r", "signal go#1")
 		require.Zero(t, f.describe(e, "r").Summary.FinishedAt)
-		require.Equal(t, 1, countStoredCheckpoints(f, "r"))
+		require.Equal(t, 1+2, countStoredCheckpoints(f, "r"), "the ended period has two")
 		require.Empty(t, idsWithLabel(f, e, "first", "set"))
 		require.Equal(t, []string{"r"}, idsWithLabel(f, e, "third", "set"))
 		require.Len(t, slices.Compact(keys.all()), 2)
@@ -196,6 +196,7 @@ func TestUnreadSignalsAfterARunHasFailedOrWasStopped(t *testing.T) {
 				var handled stepJournal
 				e := f.engine(flow.Options{})
 				w := registerProcedure(e, "w", func(c *flow.Context) error {
+					c.ExpectSignals("item")
 					if fails, err := flow.WaitForSignal[bool](c, "fails", time.Minute); fails {
 						return errors.New("declined")
 					} else if !errors.Is(err, flow.ErrTimeout) {
@@ -631,12 +632,12 @@ type entityEvent struct {
 
 // pickEntityRuns returns the events of consecutive runs, with each kind of end.
 func pickEntityRuns(random *rand.Rand) (runs [][]entityEvent) {
-	ends := []string{"return", "fail", "cancel", "time out", "cancel and fail", "time out and return"}
+	ends := []string{"return", "fail", "cancel", "time out", "cancel and fail", "time out and return", "time out and continue"}
 	random.Shuffle(len(ends), func(i, j int) { ends[i], ends[j] = ends[j], ends[i] })
 	for _, end := range append(ends, "return") {
 		var events []entityEvent
 		for range random.IntN(3) {
-			events = append(events, entityEvent{[]string{"continue", "time out and continue"}[random.IntN(2)], random.IntN(2) == 0})
+			events = append(events, entityEvent{"continue", random.IntN(2) == 0})
 		}
 		events = append(events, entityEvent{end, random.IntN(2) == 0})
 		events[0].isOrdinary = false
@@ -699,7 +700,8 @@ func (m *entityModel) runGeneration(c *flow.Context, in int) (int, error) {
 	} else if strings.HasPrefix(action, "time out") {
 		pause = 2 * m.opts.Timeout
 	}
-	if err = flow.Sleep(c, "pause", pause); strings.HasSuffix(action, "continue") {
+	err = flow.Sleep(c, "pause", pause)
+	if action == "continue" {
 		return 0, flow.ContinueAsNew(in + 1)
 	}
 	_ = new(stepJournal).do(c, "end", func() {
@@ -712,6 +714,8 @@ func (m *entityModel) runGeneration(c *flow.Context, in int) (int, error) {
 		return 0, errors.New("failed")
 	case strings.HasSuffix(action, "return"):
 		return 0, nil
+	case strings.HasSuffix(action, "continue"):
+		return 0, flow.ContinueAsNew(in + 1)
 	}
 	return 0, err
 }

@@ -37,7 +37,7 @@ func (r *run) failedCalls() []stepOrChildRef {
 // Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
 // All other results are kept. A run must not repeat work that it has already undone. So the function must have returned the *StepError of
 // the failed calls, wrapped or not, without making another call. The run must also have had no open action, and must have cancelled no
-// child of StartChild. The same applies to each failed child. See docs/flow-reference.md#resume.
+// attached child. The same applies to each failed child. See docs/flow-reference.md#resume.
 //
 // Returns ErrFinished if the run has finished and cannot be reopened, and ErrNotFound if it does not exist. Returns ErrInvalid if id is
 // invalid or ctx has an open transaction.
@@ -85,7 +85,7 @@ func (r *run) retryNow(ch *mongostore.Changes) error {
 	if r.Status != runformat.Waiting {
 		r.RetryRequests++
 	}
-	hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" })
+	hasRejectedSignal := slices.ContainsFunc(r.Signals, func(s signal) bool { return s.Error != "" }) // an older run is not blocked by one
 	// An older run that was resumed before may lack a child's result. Wake the run so that it fetches that result.
 	if r.Status != runformat.Waiting || hasRejectedSignal || r.WasResumed() {
 		r.forceWake(ch)

@@ -123,6 +123,8 @@ func (w *rewind) selectCheckpoints() error {
 	return nil
 }
 
+func isStepName(name string) bool { return runformat.ParseCall(name).Kind == runformat.StepKind }
+
 func isChildResult(name string) bool { return runformat.ParseCall(name).Kind == runformat.ChildKind }
 
 func isWaitName(name string) bool {
@@ -132,23 +134,17 @@ func isWaitName(name string) bool {
 
 func (w *rewind) selectSignals() error {
 	w.signals = slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
-	isReadDropped := map[string]bool{} // by the name of a signal
 	for _, cp := range w.dropped {
 		if cp.Kind != runlog.KindSignal {
 			continue
 		}
 		name := runformat.ParseCall(cp.Name).Name
-		isReadDropped[name] = true
 		if cp != w.from {
 			w.signals = append(w.signals, signal{Number: cp.Signal, Name: name, Payload: cp.Data, At: cmp.Or(cp.SentAt, cp.At)})
 		}
 	}
-	// A signal is superseded once the run has read a later one with its name. Clear that flag if the rewind may drop that read.
-	for i, s := range w.signals {
-		w.signals[i].Superseded = s.Superseded && !isReadDropped[s.Name]
-	}
 	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
-	if !areWithinSignalLimits(w.signals) {
+	if !areWithinSignalLimits(w.signals, 2) {
 		return fmt.Errorf("%w: run %q cannot hold the dropped ones; rewind to a later checkpoint", ErrTooManySignals, w.run.ID)
 	}
 	return nil
@@ -200,8 +196,8 @@ func (w *rewind) copyKept() (copies []*checkpoint) {
 // resetState moves r to the next generation, without the state that depends on the dropped checkpoints.
 func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	old := w.run
-	w.raiseKeepPeriods(r)
-	r.endPeriod(runformat.EndedByRewind, next, len(w.stored), w.now())
+	dropped := w.droppedCalls()
+	r.endPeriod(runformat.EndedByRewind, next, len(w.stored), maxKeptPeriods, w.now())
 	r.GenerationState = runformat.GenerationState{
 		Generation: next, Input: old.Input, InheritedCancel: old.InheritedCancel, Resumes: old.Resumes, ResumedChildren: old.ResumedChildren,
 		ChildQueues: old.ChildQueues, SignalsBefore: old.SignalsBefore, UnreadBefore: old.UnreadBefore, Maps: old.Maps, Calls: old.Calls,
@@ -210,23 +206,40 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 	maps.DeleteFunc(r.Calls, func(name string, call callState) bool { return !w.isExcepted[name] && !call.Cancelled })
 	if from := w.from; isStepName(from.Name) {
 		state := callState{Since: w.now(), Pending: true, Role: from.Role, Origin: from.Origin, MustResolve: isSuccessfulAction(from)}
-		state.Added = len(w.isExcepted) > 0 // a cancelled replay must look for the excepted checkpoints beyond this step
 		r.Calls = withKey(r.Calls, r.currentCall(from.Name), state)
 	}
 	r.Signals = w.signals
 	r.Result = payload{}
 	r.Published = nil
-	r.PublishedAfter = 0
 	r.Exceptions = w.exceptionsAfterRewind(next)
 	r.Rewound = runformat.Rewind{
 		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
-		NextSeq: w.kept.LastSeq + 1,
+		NextSeq: w.kept.LastSeq + 1, Dropped: dropped,
 	}
-	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.ExtraCallIn, &r.Stream.Generation} {
+	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {
 			*validIn = next
 		}
 	}
+}
+
+// droppedCalls returns the value of Rewind.Dropped, for HasCall. It includes the calls that earlier rewinds have dropped, which the run may
+// not have reached since.
+func (w *rewind) droppedCalls() map[string]int {
+	r := w.run
+	nextSeq := w.kept.LastSeq + 1
+	dropped := map[string]int{}
+	for hash, earlierSeq := range r.CurrentRewind().Dropped {
+		dropped[hash] = min(earlierSeq, nextSeq)
+	}
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(r.Calls)), func(name string) bool { return !r.hasUnfinishedCall(name) })
+	for _, cp := range w.dropped {
+		names = append(names, cp.Name)
+	}
+	for _, name := range names {
+		dropped[shortHash(r.ID, []byte(r.currentCall(name)))] = nextSeq
+	}
+	return dropped
 }
 
 // reopenInDoubt makes a rewound run due, or queues it for its limit. It marks the run as not clean, because the next step may have had an
@@ -479,8 +492,8 @@ func (d *descendant) deleteIfUnchanged(ctx context.Context) error {
 }
 
 // An exception is a checkpoint that Rewind has kept because the caller listed it in the argument except. The rewind has dropped earlier
-// calls, so the dry run of Options.Strict stops before it reaches the exception. Strict must not block the run for that. Once a replay has
-// reached the exception, Strict checks it again. Otherwise a later deploy could rename that step, and the run would repeat it.
+// calls, so the dry run stops before it reaches the exception, which must not block the run. Once a replay has reached the exception, it
+// is checked again. Otherwise a later deploy could rename that step, and the run would repeat it.
 
 // exceptionsAfterRewind returns the exceptions for the new generation, whose ID is next. They include those of earlier rewinds, whose
 // checkpoints this rewind may keep although it drops the calls before them. An earlier exception stays listed even if this rewind drops its
@@ -498,14 +511,46 @@ func (r *run) unreachedExceptions() (isExcepted map[string]bool) {
 	return isExcepted
 }
 
-// applyReachedExceptionsLocked records in r which exceptions this replay has reached, so that Options.Strict checks them again.
+// applyReachedExceptionsLocked records in r which exceptions this replay has reached, so that they are checked again.
 func (a *activation) applyReachedExceptionsLocked(r *run) {
 	if exceptions := r.CurrentExceptions(); len(exceptions.Unreached) > 0 {
 		exceptions.Unreached = slices.DeleteFunc(slices.Clone(exceptions.Unreached), func(name string) bool {
-			return a.position.usedNames[r.currentCall(name)]
+			return a.usedNames[r.currentCall(name)]
 		})
 		r.Exceptions = exceptions
 	}
+}
+
+// blockIfExceptionIsUnreached returns o, unless the run would fail or be cancelled before its function has reached an excepted step or
+// child that has succeeded. Only the function could undo that call, so an operator must decide. The open actions have been undone by now.
+func (a *activation) blockIfExceptionIsUnreached(o outcome) outcome {
+	if !o.returned || o.status != runformat.Failed && o.status != runformat.Cancelled {
+		return o
+	}
+	var missed []string
+	a.locked(func() {
+		for name := range a.initial.unreachedExceptions() {
+			if !a.usedNames[name] && a.isSuccessfulStepOrChild(name) {
+				missed = append(missed, name)
+			}
+		}
+	})
+	if len(missed) == 0 {
+		return o
+	}
+	a.Fail(bugf("the run would end %s without reaching %s, which a rewind has kept\n"+
+		"Undo those calls by hand if necessary, and then run: mongostore terminate RUN\n"+
+		"The run's actions are already undone. Its error is: %s", o.status, quoteNames(missed), shorten(o.message, maxDecodeErrorBytes)))
+	return outcome{}
+}
+
+func (a *activation) isSuccessfulStepOrChild(name string) bool {
+	call := runformat.ParseCall(name)
+	if call.Kind == runformat.ChildStartKind {
+		name = runformat.ChildCall(call.Name, a.initial.ResumedChildren[call.Name])
+	}
+	cp := a.history.Get(name)
+	return cp != nil && cp.Kind == runlog.KindResult && cp.Role != runformat.ActionRole && (isStepName(name) || isChildResult(name))
 }
 
 // The titles of a preview's sections.

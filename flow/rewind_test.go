@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -194,7 +195,8 @@ func TestRewindReplacesAWrongResultThatResumeKeeps(t *testing.T) {
 		require.Empty(t, d.Summary.Outcome)
 		require.Zero(t, d.Summary.FinishedAt)
 		require.Equal(t, startedAt, d.StartedAt)
-		require.Equal(t, 1, countStoredCheckpoints(s.fixture, "r"), "the old generation is deleted")
+		s.requirePeriods(s.e, 1)
+		require.Len(t, d.Checkpoints, 1)
 
 		s.proceed()
 		s.requireOutcome("DONE", "order", "charge 190")
@@ -355,36 +357,28 @@ func TestRewindKeepsACancellationAndForgetsADroppedRefund(t *testing.T) {
 	})
 }
 
-func TestRewindAndCancelRefundAnExceptedPayment(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
+// missesKeptCall returns the first line of the error of a run that would end before an exception of its rewind.
+func missesKeptCall(status, name string) string {
+	return fmt.Sprintf("the run would end %s without reaching %q, which a rewind has kept\n", status, name)
+}
+
+// The first step after a rewind executes despite a cancellation, and the next call is cancelled.
+func TestRewindAndCancelRefundAnExceptedPaymentOrBlockTheRun(t *testing.T) {
 	cases := map[string]string{"PreviousStep": "step b", "EarlierStep": "step a", "Sleep": "sleep nap", "StepBeforeASleep": "step first"}
-	rewindCases(t, cases, func(t *testing.T, s *rewindSaga, from string) {
+	rewindVariants(t, cases, func(t *testing.T, s *rewindSaga, from string) {
 		s.begin(s.step("first"), sleepFor("nap", time.Hour), s.step("a"), s.step("b"), s.payment("pay"), s.orRefund(awaitParcel))
 		s.advance(time.Hour)
 		s.rewind(from, "step pay")
 		s.cancel()
 		s.proceed()
 		s.advance(time.Hour)
-		s.requireStatus(s.e, "r", "CANCELLED")
-		require.Equal(t, []string{"pay", "refund"}, s.requests.all(), "unreached: %v", s.describe(s.e, "r").UnreachedPayments)
-	})
-}
-
-func TestRewindAndCancelRefundAnExceptedPaymentBehindACheck(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	rewindCases(t, map[string]func(*rewindSaga){
-		"ToAStep":    func(s *rewindSaga) { s.rewind("step a", "step pay") },
-		"ToASleep":   func(s *rewindSaga) { s.rewind("sleep nap", "step pay") },
-		"AndResolve": func(s *rewindSaga) { s.rewind("step a", "step pay"); s.resolve("step a", nil, nil) },
-	}, func(t *testing.T, s *rewindSaga, repair func(*rewindSaga)) {
-		s.begin(sleepFor("nap", time.Hour), s.step("a"), s.step("b"), s.effects.check, s.payment("pay"), s.orRefund(awaitParcel))
-		s.advance(time.Hour)
-		repair(s)
-		s.cancel()
-		s.proceed()
-		s.advance(time.Hour)
-		s.requireStatus(s.e, "r", "CANCELLED")
-		require.Equal(t, []string{"pay", "refund"}, s.requests.all(), "unreached: %v", s.describe(s.e, "r").UnreachedPayments)
+		if from == "step b" {
+			s.requireStatus(s.e, "r", "CANCELLED")
+			require.Equal(t, []string{"pay", "refund"}, s.requests.all())
+		} else {
+			requireBlockedBy(s.fixture, s.e, "r", missesKeptCall("CANCELLED", "step pay"))
+			require.Equal(t, []string{"pay"}, s.requests.all())
+		}
 	})
 }
 
@@ -611,16 +605,10 @@ func TestRewindToAResolvedActionBlocksUntilItIsResolvedAgain(t *testing.T) {
 	})
 }
 
-// blameOfRewind returns the start of the error of a cancelled run that cannot get past obstacle.
-func blameOfRewind(from, obstacle string) string {
-	return `the run is cancelled, but the rewind to "` + from + `" has put "` + obstacle + `" ahead of the kept call "start pay"` + "\n"
-}
-
 func TestCancellationAtAWaitBeforeAnExceptionNamesTheRewind(t *testing.T) {
 	type wait struct {
-		name     string
-		code     call
-		isStrict bool
+		name string
+		code call
 	}
 	waitsAnHour := func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "ok", time.Hour); return err }
 	untilTimeout := func(wait call) call {
@@ -631,12 +619,10 @@ func TestCancellationAtAWaitBeforeAnExceptionNamesTheRewind(t *testing.T) {
 			return nil
 		}
 	}
-	strictCases(t, map[string]wait{
-		"strict":  {"signal ok#1", untilTimeout(waitsAnHour), true},
-		"default": {"signal ok#1", untilTimeout(waitsAnHour), false},
-		"Select":  {"select s", untilTimeout(selectsSignals("ok")), true},
+	rewindVariants(t, map[string]wait{
+		"WaitForSignal": {"signal ok#1", untilTimeout(waitsAnHour)},
+		"Select":        {"select s", untilTimeout(selectsSignals("ok"))},
 	}, func(t *testing.T, s *rewindSaga, tc wait) {
-		s.opts.Strict = tc.isStrict
 		e := s.newEngine()
 		s.beginOn(e, tc.code, s.step("tax"), s.child(e, "pay", s.step("pay")), s.orRefund(awaitParcel))
 		s.advance(time.Hour)
@@ -645,17 +631,14 @@ func TestCancellationAtAWaitBeforeAnExceptionNamesTheRewind(t *testing.T) {
 
 		s.cancel()
 
-		const remedy = "If the run may execute its steps up to that call, send the signal that it waits for."
-		s.requireBlocked(blameOfRewind(tc.name, tc.name)+remedy, "tax", "pay")
-		s.signal("ok")
-		s.advance(time.Minute)
-		s.requireOutcome("CANCELLED", "tax", "pay", "tax", "refund")
+		s.requireBlocked(missesKeptCall("CANCELLED", "start pay"), "tax", "pay")
+		require.NoError(t, e.Terminate(s.ctx(), "r", "refunded by hand"))
+		s.requireOutcome("FAILED", "tax", "pay")
 	})
 }
 
 func TestCancellationAtAChildBeforeAnExceptionNamesTheRewind(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		e := s.newEngine()
 		check := awaitsChild(registerProcedure(e, "check", waitFor("end")), "check")
 		s.beginOn(e, s.step("tax"), check, s.child(e, "pay", s.step("pay")), s.orRefund(awaitParcel))
@@ -666,15 +649,15 @@ func TestCancellationAtAChildBeforeAnExceptionNamesTheRewind(t *testing.T) {
 
 		s.cancel()
 
-		s.requireBlocked(blameOfRewind("step tax", "child check"), "tax", "pay", "tax")
-		s.requireBlocked("undo them by hand. Then terminate the run", "tax", "pay", "tax")
+		s.requireBlocked(missesKeptCall("CANCELLED", "start pay"), "tax", "pay", "tax")
+		s.requireBlocked("by hand if necessary, and then run: mongostore terminate", "tax", "pay", "tax")
 		require.NoError(t, e.Terminate(s.ctx(), "r", "refunded by hand"))
 		s.requireOutcome("FAILED", "tax", "pay", "tax")
 	})
 }
 
-func TestCancellationAtAPaymentBeforeAnExceptionNamesTheRewind(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunIsBlockedIfARepeatedStepLeadsAwayFromAnException(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		tax := 1
 		e := s.newEngine()
 		pay := s.child(e, "pay", s.step("pay"))
@@ -692,15 +675,14 @@ func TestCancellationAtAPaymentBeforeAnExceptionNamesTheRewind(t *testing.T) {
 
 		s.proceed()
 
-		s.requireBlocked(blameOfRewind("step tax", "step fee"), "pay")
+		s.requireBlocked(missesKeptCall("FAILED", "start pay"), "pay")
 		require.NoError(t, e.Terminate(s.ctx(), "r", "refunded by hand"))
 		s.requireOutcome("FAILED", "pay")
 	})
 }
 
 func TestCancellationAfterARewindStillNamesADeployThatHidesOtherCalls(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.opts.Strict = false
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		rest := inOrder(s.payment("deposit"), s.step("tax"), s.payment("pay"), s.orRefund(awaitParcel))
 		s.begin(rest)
 		s.rewind("step tax", "step pay")
@@ -709,7 +691,7 @@ func TestCancellationAfterARewindStillNamesADeployThatHidesOtherCalls(t *testing
 
 		s.cancel()
 
-		s.requireBlocked(`a deploy has put the wait for signal "ok" ahead of stored results`, "deposit", "tax", "pay")
+		s.requireBlocked(missesCall("step deposit"), "deposit", "tax", "pay")
 	})
 }
 
@@ -806,7 +788,6 @@ func TestRewindReachesAResolvedItemThatIsAnException(t *testing.T) {
 		s.decline("x")
 		s.proceed()
 		s.requireStatus(s.e, "r", "FAILED")
-		require.Empty(t, s.describe(s.e, "r").UnreachedPayments)
 	})
 }
 
@@ -1400,8 +1381,9 @@ func TestRewindRejectsMoreSignalsThanARunCanHold(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		take := func(c *flow.Context) error { _, err := flow.WaitForSignal[string](c, "part", 0); return err }
-		s.begin(s.step("a"), take, take, take, take, take)
-		for range 5 {
+		const parts = 9 // a run holds 2 MiB of the signals that it waits for
+		s.begin(s.step("a"), inOrder(slices.Repeat([]call{take}, parts)...))
+		for range parts {
 			require.NoError(t, s.e.Signal(s.ctx(), "r", "part", strings.Repeat("x", 250<<10), ""))
 			s.drain(s.e)
 		}

@@ -123,7 +123,7 @@ func (r *run) cancelTimer(ch *mongostore.Changes) {
 }
 
 // suspend sets the status and the timer for the pending calls. A blocked run waits only for its next retry.
-func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time) {
+func (r *run) suspend(ch *mongostore.Changes, children []Pending) {
 	pending := r.pendingCalls(children)
 	if r.Blocked.Pending {
 		pending = pending[:1]
@@ -131,7 +131,7 @@ func (r *run) suspend(ch *mongostore.Changes, children []Pending, now time.Time)
 	r.Status = runformat.Waiting
 	r.Outcome = ""
 	var names []string
-	earliest := wait.EarlierDeadline(r.nextSignalDecodeRetry(now), r.pendingDeadline())
+	earliest := r.pendingDeadline()
 	for _, call := range pending {
 		names = append(names, call.Name)
 		if call.Attempts > 0 || r.Calls[call.Name].Postponed > 0 {

@@ -26,7 +26,7 @@ const (
 	fullSnapshot = `{"id":"r","definition_id":"order","parent_id":"p","status":"RETRYING","outcome":"down","active_path":"step ship",
 		"version":1,"generation":"010000000000000000000000","input":{"json":"21","binary":"YQ==","is_json":true},"inherited_cancel":true,
 		"calls":{"step ship":{"since":"2024-01-01T00:00:00Z","until":"2024-01-02T00:00:00Z","attempts":2,"error":"e","signal":"s",
-		"cancelled":true,"pending":true,"interrupted":true,"must_finish":true,"reached_at":3,"added":true}},
+		"cancelled":true,"pending":true,"interrupted":true,"must_finish":true}},
 		"blocked":{"pending":true},"failed_steps":["pay"],"resumes":{"pay":4},
 		"failure":{"calls":[{"step":"a","child":"b","queue":"c"}],"outcome":"o"},"resumed_children":{"b":5},"result":{"json":"42"},
 		"signals":[{"number":6,"name":"note","payload":{"json":"1"},"at":"2024-01-03T00:00:00Z","error":"bad"}],
@@ -65,7 +65,7 @@ func newFullRun() *run {
 	r.Generation, r.Input, r.InheritedCancel = bson.ObjectID{1}, payload{JSON: "21", Binary: []byte("a"), IsJSON: true}, true
 	r.Calls = map[string]callState{"step ship": {
 		Since: day(1), Until: day(2), Attempts: 2, Error: "e", Signal: "s",
-		Cancelled: true, Pending: true, Interrupted: true, MustFinish: true, ReachedAt: 3, Added: true,
+		Cancelled: true, Pending: true, Interrupted: true, MayRepeat: true,
 	}}
 	r.Blocked.Pending, r.FailedSteps, r.Resumes = true, []string{"pay"}, map[string]int{"pay": 4}
 	r.Failure.Calls, r.Failure.Outcome = []stepOrChildRef{{Step: "a", Child: "b", Queue: "c"}}, "o"

@@ -67,10 +67,17 @@ func TestStoredRunsContinue(t *testing.T) {
 		order := flow.Register(e, "order", func(c *flow.Context, in int) ([]any, error) {
 			receipt, _ := flow.Step(c, "charge", func(context.Context) (string, error) { return "charged again", nil })
 			first, _ := flow.WaitForSignal[string](c, "note", 0)
-			key, _ := flow.Step(c, "ship", func(ctx context.Context) (string, error) { return flow.IdempotencyKey(ctx), nil })
-			packed, _ := flow.RunChild(c, pack, "pack-1", in)
+			var key string
+			var packed int
+			err := flow.Parallel(c, sleepFor("rest", 100*time.Hour), func(c *flow.Context) (err error) {
+				key, err = flow.Step(c, "ship", func(ctx context.Context) (string, error) { return flow.IdempotencyKey(ctx), nil })
+				return err
+			}, func(c *flow.Context) (err error) {
+				packed, err = flow.RunChild(c, pack, "pack-1", in)
+				return err
+			})
 			second, _ := flow.WaitForSignal[string](c, "note", 0)
-			return []any{in, receipt, first, key, packed, second}, flow.Sleep(c, "rest", 100*time.Hour)
+			return []any{in, receipt, first, key, packed, second}, err
 		})
 
 		f.clock.RunUntilIdle(t, e)

@@ -24,6 +24,9 @@ import (
 // flow/cron makes such a function. Derive any jitter from the time, so that next is deterministic and a retry or a restart chooses the same
 // ID. Both functions may be called concurrently, and more than once for a time.
 //
+// If next returns its times in a named zone, each reading of that zone's clock gets one run, even if an update of the time zone data moves
+// it to another instant. See docs/flow-reference.md#updates-of-the-time-zone-data.
+//
 // Each time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed while no engine was
 // running or the schedule was paused or stopped, only the latest gets a run. Runs may overlap; see ScheduleWith.
 //
@@ -61,7 +64,7 @@ func (w *Workflow[In, Out]) ScheduleWith(name string, next func(time.Time) time.
 	}
 	opts.Start.Labels = maps.Clone(opts.Start.Labels)
 	s := &schedule{engine: e, id: runformat.SchedulePrefix + name, name: name, workflow: w.name, next: next, opts: opts}
-	s.encodeInput = func(at time.Time) (payload, error) { return encodeInput[In](e, in(at)) }
+	s.encodeInput = func(at time.Time) (payload, error) { return encodeInput[In](e, in(at.UTC())) }
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.addWorkflowLocked("Schedule", s.id, s.execute)
@@ -111,31 +114,28 @@ func (e *Engine) markSchedulesActive() {
 // input is the last scheduled time.
 func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	a := c.activation
-	last := decodeOrBlockRun[time.Time](c, "the input", input)
-	computed := s.next(last)
-	own := schedulePosition{last: last, next: computed.UTC(), loc: computed.Location()}
-	first := own.next
-	if !first.After(last) {
-		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last, first)))
+	last := a.initial.withStoredOffset(decodeOrBlockRun[time.Time](c, "the input", input))
+	own := s.computePosition(last)
+	if !own.next.After(last) {
+		c.blockIfInvalid("Schedule", invalid("next", fmt.Sprintf("must return a time after %v, got %v", last.UTC(), own.next.UTC())))
 	}
-	planned := plannedTime(last, a.initial.Calls, a.history.All())
+	// A crashed or busy engine has chosen a time, and may have started its run. Keep that choice.
+	chosen := a.initial.withStoredOffset(a.initial.ChosenTime)
+	hasChosen := chosen.After(last)
+	planned := a.initial.withStoredOffset(plannedTime(last, a.initial.Calls, a.history.All()))
+	if hasChosen && planned.IsZero() {
+		planned = chosen
+	}
 	s.logIfPlanDiffers(a, own, planned)
+	own, planned = s.agreeOnInstant(own, planned)
+	first := own.next
 	// Reuse the stored next time. Otherwise a random s.next would give a new time, and add a sleep, at each poll of the previous run.
 	if !planned.IsZero() && waitsForPreviousRun(a.initial) && s.hasJitter(last, first) {
 		first = planned
 	}
 	first, kind := s.reconcileWithPlannedTime(last, first, planned)
-	update, hasMoved := s.findZoneUpdate(a.initial.Zone, own, planned)
-	// A crashed activation has chosen a time, and may have started its run. Keep that choice, or two runs could overlap.
-	chosen := a.initial.ChosenTime
-	hasChosen := s.opts.SkipOverlap && chosen.After(last) && !a.dryRuns.isActive()
 	switch {
-	case hasMoved && !a.dryRuns.isActive():
-		if hasChosen {
-			s.startChosenRun(c, chosen, kind)
-		}
-		return continueSchedule(a, s.positionAfterZoneUpdate(c, update))
-	case hasChosen:
+	case hasChosen && !a.isDryRun():
 		return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 	// The time in first had passed before the deploy, so skip it without calling SleepUntil. After a crash, a stored sleep would make it look
 	// like a missed time, which gets a run.
@@ -145,27 +145,29 @@ func (s *schedule) execute(c *Context, input payload) (payload, error) {
 	if first.Equal(own.next) { // otherwise the time in first may come from another next function, in another zone
 		setZoneAtCommit(a, own)
 	}
-	if err := SleepUntil(c, first.Format(time.RFC3339Nano), first); err != nil || a.dryRuns.isActive() {
+	if err := SleepUntil(c, sleepName(first), first.UTC()); err != nil || a.isDryRun() {
 		return payload{}, err
 	}
+	from := schedulePosition{own.last, first}
 	if s.opts.SkipOverlap {
-		return s.startUnlessOverlapping(c, last, first, kind)
+		return s.startUnlessOverlapping(c, from, kind)
 	}
 	// Starting a run is idempotent, because its ID contains the time. So the starts need no step and no checkpoint.
 	c.confirmHistoryIsComplete()
-	reached, err := s.startDueRuns(a.ctx, a.initial, first, kind)
+	reached, err := s.startDueRuns(a.ctx, a.initial, from, kind, a.view.commitIf)
 	c.stopIf(err)
 	return continueSchedule(a, reached)
 }
 
 // logIfPlanDiffers logs an error if the stored next time, planned, differs from the time that this engine has computed, own.next.
 func (s *schedule) logIfPlanDiffers(a *activation, own schedulePosition, planned time.Time) {
-	plan := a.initial.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
-	if !plan.Pending || planned.Equal(own.next) || a.dryRuns.isActive() || s.hasJitter(own.last, own.next) {
+	plan := a.initial.Calls[runformat.SleepKind.Call(sleepName(planned))]
+	if !plan.Pending || planned.Equal(own.next) || a.isDryRun() || s.hasJitter(own.last, own.next) {
 		return
 	}
 	a.log.Error("flow: another engine has computed a different time for a schedule, because its code or its time zone data differs; "+
-		"while both engines run, a period may get two runs or none", "run", s.id, "stored", planned, "computed", own.next)
+		"while engines with different code run, a period may get two runs or none",
+		"run", s.id, "stored", planned.UTC(), "computed", own.next.UTC())
 }
 
 // continueSchedule continues as new from p.last. It also stores p.next, so that a later engine can detect a changed next function.
@@ -175,12 +177,29 @@ func continueSchedule(a *activation, p schedulePosition) (payload, error) {
 	return encodeLastScheduledTime(p.last), &continueAsNewError{}
 }
 
-// startDueRuns starts the runs for the scheduled times that have passed, of which first is the oldest. It returns a *bugError only if it
-// has started no run, so that the retries of a blocked schedule do not start the same runs again.
-func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, kind scheduledTimeKind) (schedulePosition, error) {
+// startDueRuns starts the runs for the scheduled times that have passed, of which from.next is the oldest. It returns a *bugError only if
+// it has started no run, so that the retries of a blocked schedule do not start the same runs again. commitIf changes the schedule's own
+// run, of which read is the copy that gave from.
+func (s *schedule) startDueRuns(
+	ctx context.Context, read *run, from schedulePosition, kind scheduledTimeKind, commitIf func(func(*run) bool) error,
+) (schedulePosition, error) {
 	now := s.engine.now()
-	due, reached := s.dueTimes(r, first, kind, now)
-	for i, at := range due {
+	due, reached := s.dueTimes(read, from, kind, now)
+	chosen := read.ChosenTime
+	for i, p := range due {
+		at := p.next
+		if zoneName(at) != "" { // a time in UTC has the same run ID in every engine, and so needs no commit
+			mayChoose := false
+			err := commitIf(func(r *run) bool {
+				mayChoose = r.ChosenTime.Equal(chosen) // otherwise another engine is starting the runs, perhaps at other instants
+				r.choose(p, now)
+				return mayChoose
+			})
+			if err != nil || !mayChoose {
+				return p, err
+			}
+			chosen = at
+		}
 		var bug *bugError
 		switch err := s.startRun(ctx, at); {
 		case err == nil:
@@ -191,7 +210,7 @@ func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, ki
 		case i == 0:
 			return schedulePosition{}, err
 		default:
-			reached = schedulePosition{last: due[i-1], next: at}
+			reached = p
 		}
 	}
 	s.setNextOverdueCheck(reached.next)
@@ -199,10 +218,11 @@ func (s *schedule) startDueRuns(ctx context.Context, r *run, first time.Time, ki
 }
 
 func (s *schedule) logFailedStart(at time.Time, err error) {
-	s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at, "error", err)
+	s.engine.cfg.Logger.Error("flow: a scheduled time is skipped because its run cannot be started", "run", s.id, "time", at.UTC(),
+		"error", err)
 }
 
-func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at) }
+func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(s.name, at.UTC()) }
 
 // isRunFor reports whether this schedule has started r, which has the run ID for the given scheduled time. A run of another workflow counts
 // too, because a deploy may have moved the schedule to a new workflow. But such a run does not count if it was started before that time,
@@ -244,7 +264,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 func (e *Engine) startSchedules(ctx context.Context) error {
 	for ; e.startedScheduleCount < len(e.schedules); e.startedScheduleCount++ {
 		s := e.schedules[e.startedScheduleCount]
-		p := s.positionAt(e.now().Truncate(time.Second))
+		p := s.positionAt(e.now().UTC().Truncate(time.Second))
 		r := e.newRun(s.id, s.id, encodeLastScheduledTime(p.last))
 		r.setPosition(p, e.now())
 		existing, err := e.create(ctx, r)
@@ -287,25 +307,29 @@ func (e *Engine) wakeSchedules(ctx context.Context, schedules ...*schedule) (fai
 
 // This section implements ScheduleOptions.SkipOverlap.
 
-// startUnlessOverlapping starts the run for one of the due times, unless the previous run is unfinished. first is the oldest due time.
-func (s *schedule) startUnlessOverlapping(c *Context, last, first time.Time, kind scheduledTimeKind) (payload, error) {
+// startUnlessOverlapping starts the run for one of the due times, unless the previous run is unfinished. from.next is the oldest due time.
+func (s *schedule) startUnlessOverlapping(c *Context, from schedulePosition, kind scheduledTimeKind) (payload, error) {
 	a := c.activation
 	c.confirmHistoryIsComplete()
 	if a.view.latest().Cancel { // the caller's SleepUntil does not report a cancellation that came after its checkpoint, so check here
 		return payload{}, ErrCancelled
 	}
-	chosen, passed := s.chooseTime(first, kind, a.now())
-	if previous, ok := s.findOverlap(c, last, chosen); ok {
-		storeChosenTime(c, previous)
+	p, passed := s.chooseTime(from, kind, a.now())
+	chosen := p.next
+	if previous, ok := s.findOverlap(c, from.last, chosen); ok {
+		storePreviousTime(c, previous)
 		if s.opts.CatchUp > 0 {
-			s.storeDeployTime(c, first, kind)
+			s.storeDeployTime(c, from.next, kind)
 			suspendUntilNextPoll(c, s.runID(previous))
 		}
 		passed.add(chosen)
 		s.logSkipped("flow: scheduled times are skipped because the previous run had not finished", passed, "previous", s.runID(previous))
 		return continueSchedule(a, s.positionSkippingToDeploy(c.activation.initial, chosen, kind))
 	}
-	storeChosenTime(c, chosen)
+	c.stopIf(a.view.commitIf(func(r *run) bool { // fails if the lease is lost
+		r.choose(p, a.now())
+		return true
+	}))
 	s.logSkipped("flow: scheduled times are skipped in favor of a later one", passed, "next", s.runID(chosen))
 	return continueSchedule(a, s.startChosenRun(c, chosen, kind))
 }
@@ -337,12 +361,11 @@ func (s *schedule) findOverlap(c *Context, last, chosen time.Time) (previous tim
 	return time.Time{}, false
 }
 
-// storeChosenTime records the time of the schedule's newest run. Call it before starting that run. Otherwise an activation after a crash
-// would not know of the run, and could start a later one that overlaps it. The commit fails if the lease is lost.
-func storeChosenTime(c *Context, at time.Time) {
+// storePreviousTime records the time of the schedule's newest run, which a later time must not overlap either.
+func storePreviousTime(c *Context, at time.Time) {
 	c.stopIf(c.activation.view.commitIf(func(r *run) (mustCommit bool) {
 		mustCommit = !r.ChosenTime.Equal(at)
-		r.ChosenTime = at
+		r.ChosenTime = at.UTC()
 		return mustCommit
 	}))
 }
@@ -436,7 +459,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 	if r != nil {
 		p, agrees := s.positionFromRun(r)
 		planned := plannedTime(p.last, r.Calls, nil)
-		if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved {
+		if r.ChosenTime.After(p.last) && !r.Blocked.Pending {
 			return s.storeBusyPeriod(ctx, p.last)
 		}
 		kind := timeOnSchedule
@@ -446,7 +469,7 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 		switch {
 		case agrees && p.isDue(overdueAt):
 			var bug *bugError
-			if err := s.startDueRunsAndAdvance(ctx, r, p.next, kind); !errors.As(err, &bug) { // the schedule's own run reports bugs
+			if err := s.startDueRunsAndAdvance(ctx, r, p, kind); !errors.As(err, &bug) { // the schedule's own run reports bugs
 				return err
 			}
 		case agrees:
@@ -466,8 +489,8 @@ func (s *schedule) startOverdueRuns(ctx context.Context, overdueAt time.Time) er
 }
 
 // storeBusyPeriod records that an engine is running now, so that overdue times get their runs later instead of counting as missed.
-// startOverdueRuns calls it instead of starting runs if s.next is random or the time zone data has changed. A worker could then compute a
-// different time, and start the same run again under another ID.
+// startOverdueRuns calls it instead of starting runs if s.next is random, because a worker could then compute a different time, and start
+// the same run again under another ID. It also leaves a chosen time to a worker.
 func (s *schedule) storeBusyPeriod(ctx context.Context, last time.Time) error {
 	now := s.engine.now()
 	s.mu.Lock()
@@ -518,8 +541,7 @@ func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
 	if err != nil {
 		return p, false
 	}
-	p = s.positionAt(last)
-	planned := plannedTime(last, r.Calls, nil)
+	p, planned := s.agreeOnInstant(s.positionAt(r.withStoredOffset(last)), r.withStoredOffset(plannedTime(last, r.Calls, nil)))
 	if planned.IsZero() {
 		return p, !r.Blocked.Pending // if r is blocked, its next time may be in a checkpoint that is not read here, so report false
 	}
@@ -530,8 +552,8 @@ func (s *schedule) positionFromRun(r *run) (p schedulePosition, agrees bool) {
 // this engine started, because this engine may then have the older code. It is also false if s.next is random, because a worker would
 // compute another time and start a duplicate run.
 func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first time.Time, kind scheduledTimeKind, ok bool) {
-	planned := plannedTime(own.last, r.Calls, nil)
-	plan := r.Calls[runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))]
+	planned := r.withStoredOffset(plannedTime(own.last, r.Calls, nil))
+	plan := r.Calls[runformat.SleepKind.Call(sleepName(planned))]
 	if own.next.IsZero() || !plan.Pending || !plan.Since.Before(s.firstActiveAt) || s.hasJitter(own.last, own.next) {
 		return first, kind, false
 	}
@@ -544,22 +566,33 @@ func (s *schedule) firstTimeAfterDeploy(r *run, own schedulePosition) (first tim
 
 // startDueRunsAndAdvance calls startDueRuns, and stores the schedule's new position. Without that commit, a run that has finished and was
 // deleted could be started again. The schedule's own run is not woken or restarted: it is already due and may be executing.
-func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, first time.Time, kind scheduledTimeKind) error {
-	reached, err := s.startDueRuns(ctx, read, first, kind)
-	if err != nil {
+func (s *schedule) startDueRunsAndAdvance(ctx context.Context, read *run, from schedulePosition, kind scheduledTimeKind) error {
+	input := read.Input
+	commitIf := func(change func(*run) bool) error {
+		var changed *run
+		err := s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
+			if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != input.JSON || !change(r) { // another engine or a worker was faster
+				return errUnchanged
+			}
+			changed = r
+			return nil
+		})
+		if err == nil {
+			input = changed.Input
+		}
 		return err
 	}
-	err = s.engine.update(ctx, s.id, func(r *run, _ *mongostore.Changes) error {
-		if !r.isUnfinishedIn(read.Generation) || r.Input.JSON != read.Input.JSON { // another engine or a worker was faster
-			return errUnchanged
-		}
-		r.setPosition(reached, s.engine.now())
-		return nil
-	})
+	reached, err := s.startDueRuns(ctx, read, from, kind, commitIf)
+	if err == nil {
+		err = commitIf(func(r *run) bool {
+			r.setPosition(reached, s.engine.now())
+			return true
+		})
+	}
 	if ignoreErrUnchanged(err) == nil || errors.Is(err, mongostore.ErrNotFound) {
 		return nil
 	}
-	s.setNextOverdueCheck(first)
+	s.setNextOverdueCheck(from.next)
 	return err
 }
 
@@ -590,7 +623,7 @@ func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (p
 		checkpoints[cp.Name] = cp
 	}
 	planned = plannedTime(last, r.Calls, checkpoints)
-	name := runformat.SleepKind.Call(planned.Format(time.RFC3339Nano))
+	name := runformat.SleepKind.Call(sleepName(planned))
 	if cp := checkpoints[name]; cp != nil {
 		since = cp.At
 	}
@@ -621,10 +654,8 @@ func (s *schedule) replanIfChanged(ctx context.Context, r *run) error {
 	if err != nil {
 		return err
 	}
+	p, planned = s.agreeOnInstant(p, r.withStoredOffset(planned))
 	if planned.IsZero() || p.next.IsZero() || planned.Equal(p.next) && r.ChangedAt.IsZero() || s.hasJitter(p.last, p.next) {
-		return errUnchanged
-	}
-	if _, hasMoved := s.findZoneUpdate(r.Zone, p, planned); hasMoved { // the schedule moves its position when it continues
 		return errUnchanged
 	}
 	first, kind := s.reconcileWithPlannedTime(p.last, p.next, planned)

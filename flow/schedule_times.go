@@ -2,11 +2,9 @@ package flow
 
 import (
 	"encoding/json"
-	"errors"
 	"slices"
 	"time"
 
-	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -14,22 +12,25 @@ import (
 // This section decides which times of a schedule get a run. It does not access the database.
 
 // schedulePosition holds a schedule's last handled time and its next time. The schedule's own run stores last as its input, and next as a
-// pending sleep. The stored value of next is called the planned time.
+// pending sleep. The stored value of next is called the planned time. Each time carries its clock reading in its Location; see
+// computePosition.
 type schedulePosition struct {
 	last time.Time
-	next time.Time      // zero if the user's function has returned no later time
-	loc  *time.Location // the Location of the time that the user's function returned; nil if unknown
+	next time.Time // zero if the user's function has returned no later time
 }
+
+// sleepName returns the name of the sleep until a scheduled time.
+func sleepName(at time.Time) string { return at.UTC().Format(time.RFC3339Nano) }
 
 func (p schedulePosition) isDue(now time.Time) bool { return !p.next.IsZero() && !p.next.After(now) }
 
 // pendingSleepCalls returns the calls of a run that sleeps until p.next.
 func (p schedulePosition) pendingSleepCalls(now time.Time) map[string]callState {
-	until := roundUpForTimer(p.next)
+	until := roundUpForTimer(p.next.UTC())
 	if p.next.IsZero() || !document.FitsTime(until) {
 		return nil
 	}
-	return map[string]callState{runformat.SleepKind.Call(p.next.Format(time.RFC3339Nano)): {Since: now, Until: until, Pending: true}}
+	return map[string]callState{runformat.SleepKind.Call(sleepName(p.next)): {Since: now, Until: until, Pending: true}}
 }
 
 // setPosition stores p in a schedule's own run. An activation uses continueSchedule instead.
@@ -41,7 +42,7 @@ func (r *run) setPosition(p schedulePosition, now time.Time) {
 
 // encodeLastScheduledTime encodes last as JSON. It does not use Config.Codec, which need not support times.
 func encodeLastScheduledTime(last time.Time) payload {
-	text, _ := json.Marshal(last) // fails only after the year 9999, and the schedule then blocks
+	text, _ := json.Marshal(last.UTC()) // fails only after the year 9999, and the schedule then blocks
 	return payload{JSON: string(text)}
 }
 
@@ -76,9 +77,9 @@ func plannedTime(last time.Time, calls map[string]callState, checkpoints map[str
 func (s *schedule) positionAt(last time.Time) (p schedulePosition) {
 	defer func() { _ = recover() }()
 	p.last = last
-	if next := s.next(last); next.After(last) {
-		p.next = next.UTC()
-		p.loc = next.Location()
+	computed := s.computePosition(last)
+	if computed.next.After(last) {
+		return computed
 	}
 	return p
 }
@@ -138,12 +139,15 @@ func (s *schedule) skipTimesBefore(first, changedAt time.Time) schedulePosition 
 // maxScheduledRunsPerCommit limits the runs that a schedule starts before it stores its position, which bounds the work after a crash.
 const maxScheduledRunsPerCommit = 100
 
-// dueTimes returns the passed times that get a run, and the position after them. first is the oldest time to consider.
-func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now time.Time) (due []time.Time, p schedulePosition) {
+// dueTimes returns the position before each passed time that gets a run, and the position after them all. It begins at from.next.
+func (s *schedule) dueTimes(
+	r *run, from schedulePosition, kind scheduledTimeKind, now time.Time,
+) (due []schedulePosition, p schedulePosition) {
 	s.mu.Lock()
 	seenPausedAt := s.seenPausedAt
 	s.mu.Unlock()
-	advance := func(at time.Time) {
+	advance := func(before schedulePosition) {
+		at := before.next
 		p = s.positionAt(at)
 		// A time is not missed, and so gets a run, if an engine was running at some point between that time and p.next.
 		hadEngine := p.next.After(s.activeSince) ||
@@ -151,17 +155,17 @@ func (s *schedule) dueTimes(r *run, first time.Time, kind scheduledTimeKind, now
 		// Even with an engine running, a time is missed if the schedule was paused or stopped. RestartSchedule resets r.StartedAt.
 		wasActive := at.After(seenPausedAt) && p.next.After(r.StartedAt.Truncate(time.Second))
 		if isLatest := !p.isDue(now); isLatest || s.isWithinCatchUp(at, now) || wasActive && hadEngine {
-			due = append(due, at)
+			due = append(due, before)
 		}
 	}
 	if kind == timeMissedByOldSchedule {
-		due = append(due, first)
-		p = s.positionSkippingToDeploy(r, first, kind)
+		due = append(due, from)
+		p = s.positionSkippingToDeploy(r, from.next, kind)
 	} else {
-		advance(first)
+		advance(from)
 	}
 	for p.isDue(now) && len(due) < maxScheduledRunsPerCommit {
-		advance(p.next)
+		advance(p)
 	}
 	return due, p
 }
@@ -170,17 +174,18 @@ func (s *schedule) isWithinCatchUp(at, now time.Time) bool {
 	return s.opts.CatchUp > 0 && now.Sub(at) <= s.opts.CatchUp
 }
 
-// chooseTime returns the one due time that may get a run under SkipOverlap: the oldest within CatchUp, or else the latest. first is the
-// oldest due time. The second result holds the due times before the chosen one.
-func (s *schedule) chooseTime(first time.Time, kind scheduledTimeKind, now time.Time) (chosen time.Time, passed timeRange) {
+// chooseTime returns the position before the one due time that may get a run under SkipOverlap: the oldest within CatchUp, or else the
+// latest. from.next is the oldest due time. The second result holds the due times before the chosen one.
+func (s *schedule) chooseTime(from schedulePosition, kind scheduledTimeKind, now time.Time) (chosen schedulePosition, passed timeRange) {
 	if kind == timeMissedByOldSchedule {
-		return first, passed
+		return from, passed
 	}
-	p := s.positionAt(first)
-	for ; p.isDue(now) && !s.isWithinCatchUp(p.last, now); p = s.positionAt(p.next) {
+	chosen = from
+	for p := s.positionAt(from.next); p.isDue(now) && !s.isWithinCatchUp(p.last, now); p = s.positionAt(p.next) {
 		passed.add(p.last)
+		chosen = p
 	}
-	return p.last, passed
+	return chosen, passed
 }
 
 // positionSkippingToDeploy returns the position after the given time. If a deploy has changed s.next, it also skips the times before that
@@ -199,7 +204,7 @@ func (s *schedule) recordDeployTime(r *run, planned time.Time) (isNew bool) {
 		return false
 	}
 	r.ChangedAt = since
-	r.ChangedNext = s.skipTimesBefore(planned, since).next
+	r.ChangedNext = s.skipTimesBefore(planned, since).next.UTC()
 	return true
 }
 
@@ -235,20 +240,103 @@ type timeRange struct {
 
 func (r *timeRange) add(at time.Time) {
 	if r.count == 0 {
-		r.first = at
+		r.first = at.UTC()
 	}
-	r.last = at
+	r.last = at.UTC()
 	r.count++
 }
 
-// This section recognizes an update of the time zone data. Such an update can move a clock reading, such as 09:00, to another instant. It
-// would otherwise look like a deploy that changes the schedule, and an engine that starts between the old and the new instant would repeat
-// or skip the run for that time.
+// This section makes a schedule advance by the clock's reading. An update of the time zone data can move a reading, such as 09:00, to
+// another instant. So each time keeps the offset from UTC with which it was computed, and each reading gets one run with either data.
+
+// computePosition returns the position after last, and lets s.next panic. If last has another offset than this engine's data gives its
+// zone, s.next continues from the same reading. The result keeps last's offset if it would otherwise not be after last, because that
+// instant may already be in the ID of a run.
+func (s *schedule) computePosition(last time.Time) schedulePosition {
+	next := s.next(last.UTC())
+	current := last.In(next.Location())
+	if !isInSameZone(last, next) || clockReading(current).Equal(clockReading(last)) {
+		return schedulePosition{current, next}
+	}
+	if s.followsRealTime(last) {
+		return schedulePosition{last, next}
+	}
+	next = s.next(atReadingOf(last, next.Location()).UTC())
+	if !next.After(last) {
+		next = atReadingOf(next, last.Location())
+	}
+	return schedulePosition{last, next}
+}
+
+// followsRealTime reports whether s.next treats the 24 hours after the given time alike, as an hourly schedule does. Such a schedule
+// ignores the clock's reading, which would give it a gap or a burst of runs.
+func (s *schedule) followsRealTime(after time.Time) bool {
+	first := s.next(after.UTC())
+	for shift := time.Hour; shift <= 24*time.Hour; shift += time.Hour {
+		if !s.next(after.Add(shift).UTC()).Equal(first.Add(shift)) {
+			return false
+		}
+	}
+	return true
+}
+
+// agreeOnInstant returns own and planned with one instant, if they differ only because their engines have different time zone data. That is
+// this engine's instant, unless it is the earlier one and so long ago that the time would count as missed.
+func (s *schedule) agreeOnInstant(own schedulePosition, planned time.Time) (schedulePosition, time.Time) {
+	if !isInSameZone(own.next, planned) || !clockReading(own.next).Equal(clockReading(planned)) {
+		return own, planned
+	}
+	if own.next.Before(planned) && s.positionAt(own.next).isDue(s.engine.now()) {
+		own.next = planned
+	}
+	return own, own.next
+}
+
+// zoneName returns the name of t's time zone, or "" for UTC.
+func zoneName(t time.Time) string {
+	if t.Location() == time.UTC {
+		return ""
+	}
+	return t.Location().String()
+}
+
+func isInSameZone(a, b time.Time) bool { return zoneName(a) != "" && zoneName(a) == zoneName(b) }
+
+// clockReading returns the date and the time of day that t shows, as a time in UTC.
+func clockReading(t time.Time) time.Time {
+	_, offset := t.Zone()
+	return t.UTC().Add(time.Duration(offset) * time.Second)
+}
+
+// atReadingOf returns the time at which the clock in loc shows the reading of t, or jumps over it.
+func atReadingOf(t time.Time, loc *time.Location) time.Time {
+	at := time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), loc)
+	start, end := at.ZoneBounds()
+	switch clockReading(at).Compare(clockReading(t)) {
+	case 1:
+		return start
+	case -1:
+		return end
+	}
+	return at
+}
+
+// withStoredOffset returns a stored time of r with the offset with which it was computed, or in UTC if r does not have that offset.
+func (r *run) withStoredOffset(at time.Time) time.Time {
+	switch {
+	case r.Zone.Name == "":
+	case at.Equal(r.Zone.Last):
+		return at.In(time.FixedZone(r.Zone.Name, r.Zone.LastOffset))
+	case at.Equal(r.Zone.Next):
+		return at.In(time.FixedZone(r.Zone.Name, r.Zone.NextOffset))
+	}
+	return at.UTC()
+}
 
 // setZone stores the time zone of p in r. The zone is not part of the pending sleep, because a checkpoint or a stop ends that sleep while
-// the position still applies. A zero p, as in any run but a schedule's own, leaves r unchanged.
+// the position still applies. It ignores a p that precedes the chosen time, whose offset must stay, and a zero p, as in any other run.
 func (r *run) setZone(p schedulePosition) {
-	if !p.last.IsZero() {
+	if !p.last.IsZero() && !r.ChosenTime.After(p.last) {
 		r.Zone = p.zone()
 	}
 }
@@ -260,73 +348,17 @@ func setZoneAtCommit(a *activation, p schedulePosition) {
 
 // zone describes the time zone of p. It is zero if the user's function has returned a time in UTC, or one that cannot be stored.
 func (p schedulePosition) zone() runformat.PlanZone {
-	if p.loc == nil || p.loc == time.UTC || !document.FitsTime(p.next) {
+	if zoneName(p.next) == "" || !document.FitsTime(p.next) {
 		return runformat.PlanZone{}
 	}
-	_, lastOffset := p.last.In(p.loc).Zone()
-	_, nextOffset := p.next.In(p.loc).Zone()
-	return runformat.PlanZone{Name: p.loc.String(), Last: p.last.UTC(), Next: p.next.UTC(), LastOffset: lastOffset, NextOffset: nextOffset}
+	_, lastOffset := p.last.Zone()
+	_, nextOffset := p.next.Zone()
+	return runformat.PlanZone{Name: zoneName(p.next), Last: p.last.UTC(), Next: p.next.UTC(), LastOffset: lastOffset, NextOffset: nextOffset}
 }
 
-// zoneUpdate describes how this engine's time zone data moves a stored position.
-type zoneUpdate struct {
-	moved schedulePosition // the stored position, at the instants that this engine's data gives it
-	shift time.Duration    // from the planned time to moved.next
-}
-
-// findZoneUpdate compares this engine's time zone data with the stored zone. The argument own is this engine's position at the stored last
-// time. ok is true only if the data differ and that explains the planned time: s.next must still lead from the clock reading of the last
-// time to the clock reading of the planned time.
-func (s *schedule) findZoneUpdate(stored runformat.PlanZone, own schedulePosition, planned time.Time) (u zoneUpdate, ok bool) {
-	isStale := !stored.Last.Equal(own.last) || !stored.Next.Equal(planned) // in an older run, the zone may be of a past position
-	if stored.Name == "" || isStale || own.next.Equal(planned) {
-		return u, false
-	}
-	current := schedulePosition{own.last, planned, own.loc}.zone()
-	lastShift := time.Duration(stored.LastOffset-current.LastOffset) * time.Second
-	nextShift := time.Duration(stored.NextOffset-current.NextOffset) * time.Second
-	if current.Name != stored.Name || lastShift == 0 && nextShift == 0 {
-		return u, false
-	}
-	next := planned.Add(nextShift)
-	if own.next.Equal(next) { // keep the last time if possible, because SkipOverlap finds the previous run by it
-		return zoneUpdate{own, nextShift}, true
-	}
-	// The last time must move too. If the new data puts its clock reading later, own.next may be that same reading, which has had its run. If
-	// the new data puts it earlier, the moved next time may be at or before own.last, as in a new schedule, and own.next would skip it.
-	moved := s.positionAt(own.last.Add(lastShift))
-	return zoneUpdate{moved, nextShift}, moved.next.Equal(next)
-}
-
-// positionAfterZoneUpdate returns where the schedule continues. An engine with the old data may have started runs and then crashed. Those
-// times must not get a second run at their new instants, so the position lies after the latest of them.
-func (s *schedule) positionAfterZoneUpdate(c *Context, u zoneUpdate) schedulePosition {
-	reached := u.moved
-	now := c.activation.now()
-	for p := u.moved; ; {
-		old := p.next.Add(-u.shift)
-		p = s.positionAt(p.next)
-		if s.hasRun(c, old) {
-			reached = p
-			// An engine would have started a run for this time before any later one, so no later run can come from an engine.
-		} else if s.isWithinCatchUp(old, now) {
-			return reached
-		}
-		if !p.isDue(now.Add(u.shift)) { // by the old data, p.next is not due yet
-			return reached
-		}
-	}
-}
-
-// hasRun reports whether the schedule has started a run for the given time.
-func (s *schedule) hasRun(c *Context, at time.Time) bool {
-	r, _, err := c.activation.inspect(c.activation.ctx, s.runID(at))
-	switch {
-	case errors.Is(err, mongostore.ErrNotFound):
-		return false
-	case errors.Is(err, mongostore.ErrDamaged):
-		return true
-	}
-	c.stopIf(err)
-	return s.isRunFor(at, r)
+// choose stores the position p, and that p.next gets a run. Commit it before starting that run. Otherwise an engine after a crash would not
+// know of the run, and could start one that overlaps it, or start it again at the instant that other time zone data gives it.
+func (r *run) choose(p schedulePosition, now time.Time) {
+	r.setPosition(p, now)
+	r.ChosenTime = p.next.UTC()
 }

@@ -2,7 +2,9 @@ package flow_test
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -285,8 +287,9 @@ func TestUpdateOfZoneDataSkipsNoTimeThatCloselyFollowsARunOfACrashedEngine(t *te
 		u.crashAfterStart(f, flow.ScheduleOptions{})
 
 		e := u.deploy(f, u.to, flow.ScheduleOptions{})
+		f.clock.RunFor(t, 23*time.Hour, e)
 
-		requireReportTimes(t, f, e, "1T22 1T23") // 4:00 by the new data, and 2:00 by the old data
+		requireReportTimes(t, f, e, "1T23 2T01 2T20 2T22") // 4:00 keeps its old instant, because the new one precedes the run for 2:00
 	})
 }
 
@@ -397,7 +400,7 @@ func TestUpdateOfZoneDataSkipsNoRunOfAScheduleThatBeganAfterTheNewInstant(t *tes
 		t.Run(variant, func(t *testing.T) {
 			onAnyServer(t, func(t *testing.T, f *fixture) {
 				f.clock.Advance(18*time.Hour + 10*time.Minute)
-				u := zoneUpdate{cron: "@daily", from: 5, to: 6, at: 0.25, runs: "1T18 2T18 3T18"}
+				u := zoneUpdate{cron: "@daily", from: 5, to: 6, at: 0.25, runs: "1T19 2T18 3T18"}
 				u.check(t, f, flow.ScheduleOptions{SkipOverlap: variant == "SkipOverlap"}, variant == "paused")
 			})
 		})
@@ -446,4 +449,166 @@ func TestEnginesWithDifferentZoneDataStartEachTimeOfAFixedScheduleOnce(t *testin
 			})
 		})
 	}
+}
+
+// With the offset 6, 2:00 and 3:00 are at 20:00 and 21:00 UTC. With 5, they are at 21:00 and 22:00.
+func TestUpdateOfZoneDataKeepsCloseTimesOfAFixedScheduleApart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, u := range []zoneUpdate{
+		{"0 2,3 * * *", 6, 5, 12, "1T21 1T22 2T21 2T22"},
+		{"0 2,3 * * *", 6, 5, 20.5, "1T20 1T22 2T21 2T22"},
+		{"0 2,3 * * *", 6, 5, 21.5, "1T20 1T21 2T21 2T22"},
+		{"0 2,3 * * *", 5, 6, 20.5, "1T20 1T21 2T20 2T21"},
+		{"0 2,3 * * *", 5, 6, 21.5, "1T21 1T22 2T20 2T21"},
+		{"0 2,3 * * *", 3, 6, 22.5, "1T23 2T00 2T20 2T21"}, // both new instants have passed
+		{"0 2-4 * * *", 6, 4, 21.5, "1T20 1T21 2T00 2T22 2T23 3T00"},
+	} {
+		for _, variant := range []string{"plain", "SkipOverlap", "paused"} {
+			t.Run(fmt.Sprint(u.cron, " from ", u.from, " at ", u.at, " ", variant), func(t *testing.T) {
+				onAnyServer(t, func(t *testing.T, f *fixture) {
+					u.check(t, f, flow.ScheduleOptions{SkipOverlap: variant == "SkipOverlap"}, variant == "paused")
+				})
+			})
+		}
+	}
+}
+
+// zoneWithChange returns a zone whose offset, in hours, changes once.
+func zoneWithChange(t *testing.T, at time.Time, before, after int32) *time.Location {
+	data := append([]byte("TZif"), make([]byte, 16)...)
+	for _, n := range []int32{0, 0, 0, 1, 2, 4, int32(at.Unix())} { // the counts of the header, and the time of the change
+		data = binary.BigEndian.AppendUint32(data, uint32(n))
+	}
+	data = append(data, 1)
+	for _, offset := range []int32{before, after} {
+		data = append(binary.BigEndian.AppendUint32(data, uint32(offset*3600)), 0, 0)
+	}
+	zone, err := time.LoadLocationFromTZData("Asia/Almaty", append(data, "TST\x00"...))
+	require.NoError(t, err)
+	return zone
+}
+
+func (u zoneUpdate) deployIn(f *fixture, zone *time.Location) *flow.Engine {
+	next, err := cron.Parse(u.cron, zone)
+	require.NoError(f.t, err)
+	return engineWithSchedule(f, new(stepJournal), next)
+}
+
+func TestUpdateOfZoneDataRepeatsNoRunAfterAnOutageAndACrash(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, variant := range []string{"plain", "SkipOverlap"} {
+		t.Run(variant, func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				u := zoneUpdate{cron: "@daily", from: 6}
+				changed := zoneWithChange(t, f.clock.Now().Add(30*time.Hour), 6, 3)
+				opts := flow.ScheduleOptions{SkipOverlap: variant == "SkipOverlap"}
+				u.deploy(f, u.from, opts)
+				f.clock.Advance(66 * time.Hour)
+				u.crashAfterStart(f, opts)
+
+				e := u.deployIn(f, changed)
+				f.clock.RunFor(t, 30*time.Hour, e)
+
+				requireReportTimes(t, f, e, "3T18 4T21")
+			})
+		})
+	}
+}
+
+func TestUpdateOfZoneDataRepeatsNoRunWhoseTimeTheClockNowSkips(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	t.Parallel()
+	for _, offset := range []int32{-5, 5} { // time.Date resolves a skipped time differently on each side of UTC
+		t.Run(fmt.Sprint(offset), func(t *testing.T) {
+			onAnyServer(t, func(t *testing.T, f *fixture) {
+				u := zoneUpdate{cron: "0 12 * * *"}
+				noon := f.clock.Now().Add(time.Duration(12-offset) * time.Hour)
+				f.clock.RunFor(t, 18*time.Hour, u.deploy(f, int(offset), flow.ScheduleOptions{}))
+
+				e := u.deployIn(f, zoneWithChange(t, noon.Add(-time.Hour), offset, offset+2))
+				f.clock.RunFor(t, 24*time.Hour, e)
+
+				requireReportTimes(t, f, e, fmt.Sprintf("1T%02d 2T%02d", 12-offset, 10-offset))
+			})
+		})
+	}
+}
+
+// The engine with the old data is busy, and so starts the run without a lease.
+func TestUpdateOfZoneDataRepeatsNoRunThatABusyEngineIsStarting(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		next, err := cron.Parse("@daily", time.FixedZone("Asia/Almaty", 6*3600))
+		require.NoError(t, err)
+		var starting stepJournal
+		gate := newStepGate(f)
+		busy := addSchedule(f, f.engine(oneWorker), new(stepJournal), next, func(at time.Time) time.Time {
+			starting.add("start")
+			gate.pass()
+			return at
+		})
+		stop := runBusy(f, busy)
+		f.clock.Advance(19*time.Hour + 30*time.Minute)
+		pollUntil(f, "the run is being started", func() bool { return len(starting.all()) > 0 })
+
+		e := zoneUpdate{cron: "@daily"}.deploy(f, 5, flow.ScheduleOptions{})
+		gate.open()
+		pollUntil(f, "the run is stored", func() bool { return slices.Contains(storedRunIDs(f, e, "report"), hourlyReports(18)[0]) })
+		stop()
+		f.clock.RunFor(t, 24*time.Hour, e)
+
+		requireReportTimes(t, f, e, "1T18 2T19")
+	})
+}
+
+func hourlyInAZone(last time.Time) time.Time {
+	return scheduleEvery(time.Hour)(last).In(time.FixedZone("Asia/Almaty", 5*3600))
+}
+
+// The worker's commit moves the position back behind the time that the busy engine has chosen meanwhile.
+func TestScheduleInAZoneLosesNoTimeIfAWorkerTakesOverFromABusyEngine(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		var starting stepJournal
+		gate := newStepGate(f)
+		g := gatedSchedule{ScheduleOptions: flow.ScheduleOptions{CatchUp: 24 * time.Hour}, next: hourlyInAZone}
+		g.in = func(at time.Time) time.Time {
+			starting.add("start")
+			gate.pass()
+			return at
+		}
+		runBusy(f, g.newProcess(f, oneWorker).Engine)
+		f.clock.Advance(330 * time.Minute)
+		pollUntil(f, "the first run is being started", func() bool { return len(starting.all()) == 1 })
+
+		g.in = func(at time.Time) time.Time {
+			if at.Hour() == 1 {
+				gate.open()
+				gate.open()
+				pollUntil(f, "the third run is being started", func() bool { return len(starting.all()) == 3 })
+			}
+			return at
+		}
+		g.deploy(f).requireRuns(1, 2, 3, 4, 5)
+	})
+}
+
+func TestScheduleInAZoneSkipsOnlyTheTimeThatCannotStart(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		p := gatedSchedule{next: hourlyInAZone, in: func(at time.Time) time.Time {
+			if at.Hour() == 2 {
+				panic("bug")
+			}
+			return at
+		}}.deploy(f)
+		f.clock.RunFor(t, 150*time.Minute, p.Engine)
+		f.requireStatus(p.Engine, "schedule report", "RETRYING")
+
+		f.clock.RunFor(t, 2*time.Hour, p.Engine)
+
+		p.requireRuns(1, 3, 4)
+	})
 }

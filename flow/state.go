@@ -81,9 +81,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 	if err == nil {
 		c.activation.publisher.beginAnswer()
 		c.activation.publisher.addReply(c, number, fn(in))
-		if c.activation.opts.Strict { // the reply may have reported a failed step, so Resume must not retry that step
-			c.resumableFailures = nil
-		}
+		c.resumableFailures = nil // the reply may have reported a failed step, so Resume must not retry that step
 	}
 	return err
 }
@@ -96,8 +94,8 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 // the same key. See docs/flow-reference.md#replies-and-state.
 //
 // These errors mean that the request was not applied, except as noted:
-//   - ErrInvalid if an argument is invalid, ctx has an open transaction or belongs to a step, or key belongs to a request of another name.
-//     Also if the run cannot decode payload; a corrected request then needs a new key.
+//   - ErrInvalid if an argument is invalid, or ctx has an open transaction or belongs to a step. Also if the run cannot read payload; a
+//     corrected request then needs a new key.
 //   - ErrTooManySignals if the run has too many unread signals or unanswered requests.
 //   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied the request.
 //   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still apply the
@@ -115,7 +113,8 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	if err != nil {
 		return err
 	}
-	w, unregister := e.waiters.register(id, func(r *run) bool { return r.requestWithKey(key).IsAnswered() || runformat.IsFinished(r.Status) })
+	isAwaited := func(r *run) bool { return r.findRequest(name, key).IsAnswered() || runformat.IsFinished(r.Status) }
+	w, unregister := e.waiters.register(id, isAwaited)
 	defer unregister()
 	sent := new(run)
 	err = ignoreErrUnchanged(e.confirmIfEnded(ctx, id, func() error { return e.trySendRequest(ctx, w, sent, s, key) }))
@@ -131,7 +130,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	if err := r.requestError(name, key); err != nil || reply == nil {
 		return err
 	}
-	return e.decodeStored(id, "reply", r.requestWithKey(key).Reply, reply)
+	return e.decodeStored(id, "reply", r.findRequest(name, key).Reply, reply)
 }
 
 // trySendRequest stores a request unless the run knows its key, and leaves the stored run in r. This engine sends one request at a time to
@@ -144,10 +143,10 @@ func (e *Engine) trySendRequest(ctx context.Context, w *runWaiter, r *run, s sig
 		return ctx.Err()
 	}
 	err := e.trySendSignal(ctx, w.runID, r, s, key, func() error {
-		if r.requestWithKey(key).Key != "" { // a request can remain after its key has left the 1,000 keys that deduplicate signals
+		if r.findRequest(s.Name, key).Key != "" { // a request can remain after its key has left the 1,000 keys that deduplicate signals
 			return errUnchanged
 		}
-		if len(r.UnansweredRequests()) >= maxUnreadSignals && !runformat.IsFinished(r.Status) {
+		if len(r.UnansweredRequests()) >= maxUnreadSignals*r.signalLimitFactor(s.Name, r.Signals) && !runformat.IsFinished(r.Status) {
 			return fmt.Errorf("%w: run %q has %d unanswered requests", ErrTooManySignals, r.ID, maxUnreadSignals)
 		}
 		r.Requests = append(r.Requests, request{Key: key, Name: s.Name, Signal: r.LastSignal + 1})
@@ -165,24 +164,22 @@ func (r *run) isNewerThan(other *run) bool {
 	return r.Version > other.Version || r.StartedAt.After(other.StartedAt)
 }
 
-// requestWithKey returns the zero request if r has none with the key.
-func (r *run) requestWithKey(key string) request {
-	if i := slices.IndexFunc(r.Requests, func(q request) bool { return q.Key == key }); i >= 0 {
+// findRequest returns the zero request if r has none with the name and the key.
+func (r *run) findRequest(name, key string) request {
+	if i := slices.IndexFunc(r.Requests, func(q request) bool { return q.Name == name && q.Key == key }); i >= 0 {
 		return r.Requests[i]
 	}
 	return request{}
 }
 
 func (r *run) mayYetAnswer(name, key string) bool {
-	q := r.requestWithKey(key)
-	return q.Name == name && !q.IsAnswered() && !runformat.IsFinished(r.Status)
+	q := r.findRequest(name, key)
+	return q.Key != "" && !q.IsAnswered() && !runformat.IsFinished(r.Status)
 }
 
 // requestError returns the error of Ask, or nil if r has the reply. mayYetAnswer must be false.
 func (r *run) requestError(name, key string) error {
-	switch q := r.requestWithKey(key); {
-	case q.Name != "" && q.Name != name:
-		return invalid("key", fmt.Sprintf("belongs to a request with the name %q", q.Name))
+	switch q := r.findRequest(name, key); {
 	case q.Failure == runformat.RequestRejected:
 		return invalid("payload", q.Error)
 	case q.Failure == runformat.RequestUnread, r.IsUnread(q):
@@ -203,14 +200,12 @@ type publisher struct {
 	activation       *activation
 	draft, released  publication
 	hasReleased      bool
-	hasPassedReplies bool // the replay has repeated the last Answer that the stored state includes
-	syncedReplyCount int  // the number of released replies for which the syncer has been woken
+	syncedReplyCount int // the number of released replies for which the syncer has been woken
 }
 
 type publication struct {
-	state      *payload
-	replies    []request // each has only Signal, and either Reply or Failure and Error
-	lastSignal int64     // the number of the signal that the latest Answer has handled
+	state   *payload
+	replies []request // each has only Signal, and either Reply or Failure and Error
 	// isStateOlder means that the run has a state, but has not called SetState since the latest Answer took its request. The reply is then
 	// held back briefly, because the function may call SetState after a quick step. Otherwise the caller of Ask could get the reply, and then
 	// read a state that does not reflect its request.
@@ -242,26 +237,17 @@ func (p *publisher) addReply(c *Context, number int64, reply any) {
 		if mayBeAwaited {
 			p.draft.replies = append(p.draft.replies, q)
 		}
-		p.draft.lastSignal = number
-		p.hasPassedReplies = p.hasPassedReplies || number == a.initial.PublishedAfter
 		if len(c.path) > 0 && p.hasReleased { // a branch may end without another call, while its siblings wait for days
-			p.releaseLocked(false)
+			p.releaseLocked()
 		}
 	})
 }
 
-// releaseLocked lets commits store the draft. It holds the draft back if the replay has not reached the last Answer that the stored state
-// includes, for example because a deploy has added a call before that Answer. Otherwise Engine.State would go back to a state from before
-// that Answer's reply. The draft is released anyway if the function has succeeded, has a new reply, or has reached all calls at which the
-// run last stopped.
-func (p *publisher) releaseLocked(hasSucceeded bool) {
-	a := p.activation
-	isBehind := !p.hasPassedReplies && a.history.HasConsumed(a.initial.PublishedAfter) && !a.position.hasReachedAllStopsLocked()
+// releaseLocked lets commits store the draft.
+func (p *publisher) releaseLocked() {
 	p.hasReleased = true
-	if !isBehind || hasSucceeded || len(p.draft.replies) > 0 {
-		p.released = p.draft
-		p.syncRepliesLocked()
-	}
+	p.released = p.draft
+	p.syncRepliesLocked()
 }
 
 // syncRepliesLocked wakes the syncer to commit new replies if a step is executing, so that Ask does not wait for a slow step. If no step is
@@ -294,7 +280,6 @@ func (p *publisher) applyLocked(r *run) (hasChanged bool) {
 	if state := p.released.state; state != nil {
 		hasChanged = !reflect.DeepEqual(r.Published, state)
 		r.Published = state
-		r.PublishedAfter = p.released.lastSignal
 	}
 	var kept, answered []request
 	for _, q := range r.Requests {

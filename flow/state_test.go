@@ -18,6 +18,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/mongostoretest"
@@ -105,28 +106,6 @@ func TestReplayAfterADeployDoesNotTakeTheStateBack(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStateFollowsARunWhoseAnswerADeployHasRemoved(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	withAskedRun(t, func(t *testing.T, r *askedRun) {
-		countSignals := func(c *flow.Context, n int) (_ int, err error) {
-			for ; err == nil; n++ {
-				c.SetState(n)
-				err = waitFor("go")(c)
-			}
-			return 0, err
-		}
-		r.start(func(c *flow.Context, _ int) (int, error) { _ = answerAdd(c, new(int)); return countSignals(c, 0) })
-		r.send("a", 5)
-		r.drain(r.e)
-		r.deploy(countSignals)
-
-		for want := 1; want <= 2; want++ {
-			r.signalAndDrain("go")
-			require.Equal(t, want, r.state())
-		}
-	})
 }
 
 func TestStateAndReplyAreStoredDuringASlowStep(t *testing.T) {
@@ -223,7 +202,7 @@ func (r *askedRun) askAside(ctx context.Context, key string, payload any) <-chan
 	done := make(chan error, 1)
 	go func() { done <- r.caller.Ask(ctx, "r", "add", payload, key, nil) }()
 	pollUntil(r.fixture, "the request is stored", func() bool {
-		isStored, err := r.caller.Store().IsProcessed(ctx, "r", key)
+		isStored, err := r.caller.Store().IsProcessed(ctx, "r", runformat.SignalEventID("add", key))
 		return isStored && err == nil
 	})
 	return done
@@ -267,23 +246,45 @@ func TestRepeatedKeyGetsTheFirstReply(t *testing.T) {
 		r.requireReply("a", 5)
 
 		r.deploy(func(c *flow.Context, sum int) (int, error) {
-			if sum += 100; answerAdd(c, &sum) == nil && sum < 200 {
+			if sum == 0 { // the stored request
+				_ = answerAdd(c, &sum)
+			}
+			sum += 100
+			if answerAdd(c, &sum) == nil && sum < 200 {
 				return 0, flow.ContinueAsNew(sum)
 			}
 			return sum, nil
 		})
 		r.send("b", 1)
+		r.send("c", 0)
 		r.drain(r.e)
 		require.Equal(t, 206, result(r.fixture, r.w.Handle("r")))
 		r.requireReply("a", 5)
 		require.ErrorIs(t, r.askAgain("new", nil), flow.ErrFinished)
 
 		r.start(addForever, flow.StartOptions{Rerun: true})
-		r.requireReply("b", 206)
+		r.requireReply("c", 206)
 		r.drain(r.e)
 		require.Zero(t, r.state())
 		require.ErrorIs(t, r.askAgain("a", new(string)), mongostore.ErrDamaged)
-		requireInvalidField(t, r.caller.Ask(r.ctx(), "r", "other", 1, "a", nil), "key")
+	})
+}
+
+func TestKeyOfARequestWithAnotherNameIsNoRepetition(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	withAskedRun(t, func(t *testing.T, r *askedRun) {
+		r.start(func(c *flow.Context, sum int) (int, error) {
+			return 0, errors.Join(answerAdd(c, &sum), flow.Answer(c, "negate", 0, func(n int) int { return -n }), waitFor("end")(c))
+		})
+		r.send("a", 5)
+		r.run(r.e)
+		r.requireReply("a", 5)
+
+		var reply int
+		require.NoError(t, r.caller.Ask(r.ctx(), "r", "negate", 1, "a", &reply))
+
+		require.Equal(t, -1, reply)
+		r.requireReply("a", 5)
 	})
 }
 
@@ -515,7 +516,9 @@ func TestRequestThatWaitForSignalHasTaken(t *testing.T) {
 				})
 				done, want := r.askAside(r.ctx(), "a", 5), flow.ErrNoReply
 				if r.drain(r.e); name == "deploy" {
-					r.deploy(addForever)
+					r.deploy(func(c *flow.Context, sum int) (int, error) {
+						return 0, errors.Join(answerAdd(c, &sum), waitFor("go")(c))
+					})
 					want = nil
 				}
 				r.signalAndDrain("go")
@@ -627,7 +630,7 @@ func askUntilStored(ctx context.Context, e *flow.Engine, key string, payload any
 	defer cancel()
 	asking.Go(func() { _ = e.Ask(askCtx, "r", "add", payload, key, nil) })
 	for ; ; time.Sleep(2 * time.Millisecond) {
-		if isStored, err := e.Store().IsProcessed(ctx, "r", key); isStored || err != nil {
+		if isStored, err := e.Store().IsProcessed(ctx, "r", runformat.SignalEventID("add", key)); isStored || err != nil {
 			return err
 		}
 	}

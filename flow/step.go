@@ -32,8 +32,8 @@ type StepOptions struct {
 	Backoff func(attempt int) time.Duration
 	// IgnoreCancel keeps the step from returning ErrCancelled; a later call returns it instead. Engine.Cancel can then neither skip the step
 	// nor end its retries. Set it on a step that undoes an effect, on each step that your own code undoes, and on a step whose failed attempt
-	// may have had an effect. Prefer RegisterAction, because a deploy can make the function miss such a step. See
-	// docs/without-strict.md#hand-written-compensation.
+	// may have had an effect. Prefer RegisterAction, because your own code can miss the refund. See
+	// docs/flow/sagas.md#hand-written-compensation.
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated. The engine
 	// still waits for the attempt, and keeps its result. If the interrupted attempt returns any error, the step returns ErrCancelled, so set
@@ -181,12 +181,10 @@ func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {
 func (c *Context) replayOrExecuteStep(s *step) (*checkpoint, error) {
 	a := c.activation
 	c.blockIfRoleChanged(s)
-	c.ignoresCancel = s.IgnoreCancel
-	a.dryRuns.noteStep(s)
+	a.noteStep(s)
 	var cp *checkpoint
 	s.checkpointName, cp = c.replayLatestResume(runformat.StepCall, s.name, a.initial.Resumes[s.name])
 	if cp == nil {
-		a.dryRuns.blockGuessedPayment(c, s)
 		cp = c.retryUntilStored(s)
 	}
 	return cp, c.noteResumableFailure(c.deliverCheckpointError(cp, s.name), stepOrChildRef{Step: s.name})
@@ -223,7 +221,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 			c.cancelGuard.foundInterruptedAttempt()
 		}
 		switch {
-		case s.state.Cancelled, !s.IgnoreCancel && c.cancelGuard.allowsCancel() && c.mustCancel(r, s.checkpointName):
+		case s.state.Cancelled, !s.IgnoreCancel && c.cancelGuard.allowsCancel() && c.mustCancel(r):
 			a.tickets.release(t)
 			return c.cancelStep(s.checkpointName, s.state)
 		case isBackingOff:
@@ -248,7 +246,7 @@ func (c *Context) retryUntilStored(s *step) *checkpoint {
 				return cp
 			}
 			c.setRetriesPastTimeSlice(a.isPastTimeSlice())
-			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}), s.checkpointName)) {
+			if a.userStore.HasCustomClock() && (s.IgnoreCancel || !c.mustCancel(c.recentRun(time.Time{}))) {
 				c.awaitBackoff(s, a.branches.nextChangeChannel(), time.Time{}) // park, or a zero backoff would loop forever on a test's clock
 			}
 		}
@@ -381,7 +379,6 @@ func (c *Context) recordFailedAttempt(try *attempt, err error) *checkpoint {
 	s := try.step
 	s.state.Error = toStorableText(err.Error())
 	s.state.Interrupted = false
-	s.state.MustFinish = s.IgnoreCancel
 	ownErr := runner.LimitPostponements(&s.state.Postponed, try.err) // the interceptor's error may hide a postponement
 	isCounted := !runner.IsPostponed(ownErr)
 	if isCounted {
@@ -496,7 +493,6 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 	}
 	cp := &checkpoint{Name: t.checkpointName, Kind: runlog.KindResult, Data: data, Attempts: t.number, StreamAttempt: t.streamAttemptID}
 	cp.Role = t.role
-	t.branch.activation.values.markWhole(cp)
 	return t.branch.stampCheckpoint(cp, t.state.Since), nil
 }
 

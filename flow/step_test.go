@@ -345,7 +345,7 @@ func TestPostponedTransactionLeavesOtherBranchesAndItsKeyAlone(t *testing.T) {
 			}
 			return nil
 		}
-		e, account := f.engine(flow.Options{Strict: true, Interceptor: intercept}), newTxAccount(f)
+		e, account := f.engine(flow.Options{Interceptor: intercept}), newTxAccount(f)
 		var keys []string
 		var siblingCalls atomic.Int64
 		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
@@ -434,10 +434,10 @@ func TestPostponedTransactionIsCancelledOrResumedAtOnce(t *testing.T) {
 	})
 }
 
-func TestStrictRunIsBlockedIfADeployHidesAPostponedTransaction(t *testing.T) {
+func TestRunIsBlockedIfADeployHidesAPostponedTransaction(t *testing.T) {
 	mongotest.SkipIfShort(t, "waits for 2 s of conflicts")
 	withTransactions(t, func(t *testing.T, f *fixture) {
-		old, deployed, account := f.engine(flow.Options{Strict: true}), f.engine(flow.Options{Strict: true}), newTxAccount(f)
+		old, deployed, account := f.engine(flow.Options{}), f.engine(flow.Options{}), newTxAccount(f)
 		start(f, registerFunc(old, funcOfOneTransaction(func(ctx context.Context) (int, error) { return 0, account.add(ctx, 1) })), "run", 0)
 		registerFunc(deployed, func(*flow.Context) (int, error) { return 0, nil })
 		account.lock()

@@ -41,40 +41,6 @@ func withAndWithout(t *testing.T, test func(t *testing.T, s *rewindSaga, hasFiel
 	rewindCases(t, map[string]bool{"with": true, "without": false}, test)
 }
 
-func TestStepWithoutRoleIsNotReportedAsAPayment(t *testing.T) {
-	withAndWithout(t, func(t *testing.T, s *rewindSaga, hasField bool) {
-		s.begin(s.payment("pay"), awaitParcel)
-		want := []string{"pay"}
-		if !hasField {
-			s.removeFromCheckpoints("role")
-			want = nil
-		}
-		s.deploy(rejectOrder)
-
-		s.signal("shipped")
-
-		s.requireOutcome("FAILED", "pay")
-		require.Equal(t, want, s.describe(s.e, "r").UnreachedPayments)
-	})
-}
-
-// A deploy adds an action before the stored step. The function must still reach that step if it may be a payment.
-func TestCancelledRunReachesAStepWithoutRole(t *testing.T) {
-	withAndWithout(t, func(_ *testing.T, s *rewindSaga, hasField bool) {
-		s.begin(s.step("check"), awaitParcel)
-		want := []string{"check"}
-		if !hasField {
-			s.removeFromCheckpoints("role")
-			want = []string{"check", "charge hotel", "audit", "refund hotel"}
-		}
-		s.deploy(s.charge("hotel"), s.step("audit"), s.step("check"), awaitParcel)
-
-		s.cancel()
-
-		s.requireOutcome("CANCELLED", want...)
-	})
-}
-
 func TestRewindWithoutKeysInShowsNoWrongKey(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
@@ -110,7 +76,6 @@ func TestRewindWithoutKeysInShowsNoWrongKey(t *testing.T) {
 func TestRewindWithoutExceptionsKeepsThoseThatItNames(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
-		s.opts.Strict = true
 		s.begin(s.step("a"), s.step("b"), s.step("c"), awaitParcel)
 		s.rewind("step a", "step c")
 		s.removeFromSnapshot("exceptions")
@@ -123,7 +88,6 @@ func TestRewindWithoutExceptionsKeepsThoseThatItNames(t *testing.T) {
 
 func TestSignalPrecedesACancellationWithoutFirstLaterSignal(t *testing.T) {
 	withAndWithout(t, func(t *testing.T, s *rewindSaga, hasField bool) {
-		s.opts.Strict = true
 		s.begin(awaitParcel, s.payment("ship"))
 		require.NoError(t, s.e.Cancel(s.ctx(), "r"))
 		if !hasField {

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrItemsExpired is yielded by Engine.Stream if the next item was deleted because it is older than Options.Retention, or if
-// the given position is beyond the end of the stream, as after the run was deleted and its ID used again.
+// the given position is not from the run's stream, as after the run was deleted and its ID used again.
 var ErrItemsExpired = runlog.ErrItemsExpired
 
 // Item is an element of a run's stream: a value that a step has passed to Emit, or a notice that such values are void.
@@ -22,7 +22,8 @@ var ErrItemsExpired = runlog.ErrItemsExpired
 // A reader that collects values by Attempt, and drops them at Discard, ends up with the values of the attempts whose results
 // were stored. A step without a result keeps at most the values of its last attempt.
 type Item struct {
-	// Position counts the items of a run ID from 1, without gaps, also across ContinueAsNew and StartOptions.Rerun.
+	// Position rises by 1 with each item, also across ContinueAsNew and StartOptions.Rerun. Each stream begins at its own random number,
+	// so a position of a deleted run is not valid for a new run with that ID. It is positive and below 2^53, so JavaScript can hold it.
 	Position int64
 	// Attempt identifies the call of the step's function that emitted the value. It is the Position of that call's first value.
 	Attempt int64
@@ -169,7 +170,7 @@ func (a *activation) CheckLease(ctx context.Context) error {
 
 func (a *activation) CommitOrigin(ctx context.Context) error {
 	err := a.view.commitIf(func(r *run) bool {
-		r.Stream.Origin = a.initial.Generation
+		r.Stream = runformat.NewStream(a.initial.Generation)
 		return true
 	})
 	if errors.Is(err, runlog.ErrRunEnded) || err != nil && a.isPastStopTimeout() {
@@ -187,7 +188,7 @@ func (a *activation) commitOriginAfterStop(ctx context.Context) error {
 			return runlog.ErrRunEnded
 		}
 		if err == nil {
-			r.Stream.Origin = a.initial.Generation
+			r.Stream = runformat.NewStream(a.initial.Generation)
 			err = a.leases.CommitUnderLease(ctx, &r, a.event.Token, false)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {

@@ -19,9 +19,10 @@ import (
 
 const explainedChunks = 1000
 
-// appendChunks adds copies of a run's first chunk, which has one item, up to the position explainedChunks.
+// appendChunks adds copies of a run's first chunk, which has one item, until it has explainedChunks.
 func appendChunks(f *fixture, id string) {
-	first, err := f.client.Database(f.db).Collection("flow_checkpoints").FindOne(f.ctx(), bson.M{"_id.run": id, "_id.name": 1}).Raw()
+	filter := bson.M{"_id.run": id, "_id.name": positionOf(f, id, 1)}
+	first, err := f.client.Database(f.db).Collection("flow_checkpoints").FindOne(f.ctx(), filter).Raw()
 	require.NoError(f.t, err)
 	insertChunkCopies(f, first, 2, explainedChunks)
 }
@@ -29,7 +30,8 @@ func appendChunks(f *fixture, id string) {
 func insertChunkCopies(f *fixture, first bson.Raw, from, to int64) {
 	id := first.Lookup("_id", "run")
 	var copies []any
-	for position := from; position <= to; position++ {
+	base := first.Lookup("_id", "name").Int64() - 1
+	for position := base + from; position <= base+to; position++ {
 		key := bson.D{{Key: "gen", Value: first.Lookup("_id", "gen")}, {Key: "run", Value: id}, {Key: "name", Value: position}}
 		copies = append(copies, bson.M{"_id": key, "nonce": bson.NewObjectID(), "at": first.Lookup("at"), "items": first.Lookup("items")})
 	}
@@ -101,7 +103,7 @@ func (q checkpointQueries) explainPollOf(after int64, ids ...string) {
 	defer cancel()
 	q.rec.Reset()
 	for _, id := range ids {
-		readInBackground(ctx, q.e, id, after)
+		readInBackground(ctx, q.e, id, positionOf(q.fixture, id, after))
 	}
 	var poll, runs bson.Raw
 	pollUntil(q.fixture, "the readers share a poll", func() bool {
@@ -118,7 +120,8 @@ func (q checkpointQueries) explainPollOf(after int64, ids ...string) {
 }
 
 func (q checkpointQueries) explainTrim() {
-	first, err := q.client.Database(q.db).Collection("flow_checkpoints").FindOne(q.ctx(), bson.M{"_id.run": "0", "_id.name": 1}).Raw()
+	filter := bson.M{"_id.run": "0", "_id.name": positionOf(q.fixture, "0", 1)}
+	first, err := q.client.Database(q.db).Collection("flow_checkpoints").FindOne(q.ctx(), filter).Raw()
 	require.NoError(q.t, err)
 	q.clock.Advance(2 * time.Hour)
 	q.rec.Reset()

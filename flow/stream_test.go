@@ -20,6 +20,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/mongostoretest"
 )
@@ -101,12 +102,22 @@ func (r *streamFollower) advance() bool {
 	return ok
 }
 
-// textsOf returns the value of each item, or "discard <attempt>".
+// positionOf returns the position of the nth item that a run's stream has ever had.
+func positionOf(f *fixture, id string, n int64) int64 {
+	f.t.Helper()
+	var stored struct{ Data string }
+	require.NoError(f.t, f.client.Database(f.db).Collection("flow_executions").FindOne(f.ctx(), bson.M{"_id": id}).Decode(&stored))
+	var state runformat.State
+	require.NoError(f.t, json.Unmarshal([]byte(stored.Data), &state))
+	return state.Stream.Base() + n
+}
+
+// textsOf returns the value of each item, or "discard <n>" if the attempt begins at the nth of the items.
 func textsOf(f *fixture, items []flow.Item) []string {
 	f.t.Helper()
 	texts := make([]string, len(items))
 	for i, item := range items {
-		if texts[i] = fmt.Sprint("discard ", item.Attempt); !item.Discard {
+		if texts[i] = fmt.Sprint("discard ", item.Attempt-items[0].Position+1); !item.Discard {
 			require.NoError(f.t, item.Decode(&texts[i]))
 		}
 	}
@@ -201,6 +212,9 @@ func TestStreamBeginsAfterAnyPosition(t *testing.T) {
 			0: "abcde", 1: "bcde", 2: "cde", 3: "de", 4: "e", 5: "",
 			-1: "e", -3: "cde", -6: "abcde", math.MinInt64: "abcde",
 		} {
+			if after > 0 {
+				after = positionOf(f, "r", after)
+			}
 			require.Equal(t, want, strings.Join(follow(f, e, "r", after).rest(), ""), "after %d", after)
 		}
 		require.ErrorIs(t, follow(f, e, "r", math.MaxInt64).err(), flow.ErrItemsExpired)
@@ -334,7 +348,7 @@ func TestDescribeReturnsTheLatestItems(t *testing.T) {
 
 		items := f.describe(e, "r").Items
 		require.Equal(t, append(texts[80:], texts[:60]...), textsOf(f, items))
-		require.EqualValues(t, 120, items[99].Position)
+		require.Equal(t, positionOf(f, "r", 120), items[99].Position)
 		var raw json.RawMessage
 		require.NoError(t, items[99].Decode(&raw))
 		require.JSONEq(t, `"59"`, string(raw))
@@ -681,11 +695,13 @@ func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
 		}), "r", 0)
 		require.True(t, p.drainUntilFrozen(1))
 		var items []flow.Item
+		var position int64
 		reconnect := func(n int) {
-			r := follow(f, f.engine(flow.Options{}), "r", int64(len(items)))
+			r := follow(f, f.engine(flow.Options{}), "r", position)
 			r.items = items
 			r.take(n)
 			items = r.items
+			position = items[len(items)-1].Position
 		}
 		reconnect(1234)
 
@@ -700,7 +716,7 @@ func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
 		proxy.OnRequest(func(*mongotest.Message) mongotest.Action { return mongotest.Pass })
 		p.thaw()
 
-		r := follow(f, e, "r", int64(len(items)))
+		r := follow(f, e, "r", position)
 		r.items = items
 		r.rest()
 		require.Equal(t, []string{"s: " + strings.Join(texts, " ")}, keptTexts(f, r.items))
@@ -892,8 +908,8 @@ func TestDamagedChunkEndsOnlyItsOwnStream(t *testing.T) {
 		var chunk struct {
 			ID bson.D `bson:"_id"`
 		}
-		require.NoError(t, coll.FindOne(f.ctx(), bson.M{"_id.run": "damaged", "_id.name": 1}).Decode(&chunk))
-		chunk.ID[2].Value = int64(2)
+		require.NoError(t, coll.FindOne(f.ctx(), bson.M{"_id.run": "damaged", "_id.name": positionOf(f, "damaged", 1)}).Decode(&chunk))
+		chunk.ID[2].Value = positionOf(f, "damaged", 2)
 		_, err := coll.InsertOne(f.ctx(), chunk)
 		require.NoError(t, err)
 
@@ -1151,7 +1167,7 @@ func TestReadersKeepTheStoredAttemptsOfConcurrentSteps(t *testing.T) {
 					for item, err := range reader.Stream(f.ctx(), id, 0) {
 						f.expectNoError(err)
 						items = append(items, item)
-						assert.EqualValues(t, len(items), item.Position)
+						assert.EqualValues(t, len(items), item.Position-items[0].Position+1)
 					}
 					want, err := h.Result(f.ctx())
 					f.expectNoError(err)
@@ -1182,7 +1198,7 @@ func TestRerunContinuesThePositionsAndHidesEarlierItems(t *testing.T) {
 			require.Equal(t, texts, follow(f, e, "r", -5).rest())
 			require.Equal(t, texts, textsOf(f, f.describe(e, "r").Items))
 		}
-		require.Equal(t, []string{"b", "c"}, follow(f, e, "r", 1).rest(), "a reconnecting reader skips nothing")
+		require.Equal(t, []string{"b", "c"}, follow(f, e, "r", positionOf(f, "r", 1)).rest(), "a reconnecting reader skips nothing")
 
 		require.NoError(t, e.Delete(f.ctx(), "r"))
 		require.Zero(t, countStoredCheckpoints(f, "r"))
@@ -1206,7 +1222,7 @@ func TestRerunInATransactionKeepsTheLog(t *testing.T) {
 		f.drain(e)
 
 		require.Equal(t, []string{"c"}, follow(f, e, "r", 0).rest())
-		require.Equal(t, []string{"b", "c"}, follow(f, e, "r", 1).rest())
+		require.Equal(t, []string{"b", "c"}, follow(f, e, "r", positionOf(f, "r", 1)).rest())
 	})
 }
 
@@ -1228,7 +1244,7 @@ func TestRerunHidesTheLateItemsOfATerminatedRun(t *testing.T) {
 		start(f, w, "r", 0)
 		f.drain(e)
 
-		require.Equal(t, []string{"late", "new"}, follow(f, e, "r", 1).rest())
+		require.Equal(t, []string{"late", "new"}, follow(f, e, "r", positionOf(f, "r", 1)).rest())
 		require.Equal(t, []string{"new"}, follow(f, e, "r", 0).rest())
 		require.Equal(t, []string{"new"}, follow(f, e, "r", -5).rest())
 		require.Equal(t, []string{"new"}, textsOf(f, f.describe(e, "r").Items))
@@ -1315,17 +1331,17 @@ func TestEndlessRunKeepsOnlyRecentItemsAndItsPositions(t *testing.T) {
 		require.Equal(t, 3, countChunks(f, "r"))
 		require.Equal(t, []string{"5", "6", "7"}, follow(f, e, "r", 0).take(3))
 		require.Equal(t, []string{"5"}, follow(f, e, "r", -5).take(1))
-		require.Equal(t, []string{"5"}, follow(f, e, "r", 4).take(1))
-		require.ErrorIs(t, follow(f, e, "r", 3).err(), flow.ErrItemsExpired)
+		require.Equal(t, []string{"5"}, follow(f, e, "r", positionOf(f, "r", 4)).take(1))
+		require.ErrorIs(t, follow(f, e, "r", positionOf(f, "r", 3)).err(), flow.ErrItemsExpired)
 		require.ErrorIs(t, behind.err(), flow.ErrItemsExpired)
 
 		f.clock.Advance(fullScanInterval)
 		f.drain(e)
 		require.Equal(t, 1, countChunks(f, "r"), "the scan trims a log without a writer")
-		r := follow(f, e, "r", 7)
+		r := follow(f, e, "r", positionOf(f, "r", 7))
 		continueEndless(f, e, "r")
 		require.Equal(t, []string{"8"}, r.take(1))
-		require.EqualValues(t, 8, r.items[0].Position)
+		require.Equal(t, positionOf(f, "r", 8), r.items[0].Position)
 	})
 }
 
@@ -1351,17 +1367,62 @@ func TestPositionOfADeletedStreamHasExpired(t *testing.T) {
 		})
 		start(f, w, "r", 50)
 		continueEndless(f, e, "r")
-		require.Empty(t, follow(f, e, "r", 50).rest())
+		saved := positionOf(f, "r", 50)
+		require.Empty(t, follow(f, e, "r", saved).rest())
 		require.NoError(t, e.Delete(f.ctx(), "r"))
 		start(f, w, "r", 20)
 		continueEndless(f, e, "r")
 
-		require.ErrorIs(t, follow(f, e, "r", 50).err(), flow.ErrItemsExpired, "finished")
+		require.ErrorIs(t, follow(f, e, "r", saved).err(), flow.ErrItemsExpired, "finished")
 		require.NoError(t, e.Delete(f.ctx(), "r"))
 		start(f, w, "r", 20)
-		require.ErrorIs(t, follow(f, e, "r", 1).err(), flow.ErrItemsExpired, "before the first item")
+		require.ErrorIs(t, follow(f, e, "r", saved).err(), flow.ErrItemsExpired, "before the first item")
 		f.drain(e)
-		require.ErrorIs(t, follow(f, e, "r", 21).err(), flow.ErrItemsExpired, "unfinished")
+		require.ErrorIs(t, follow(f, e, "r", positionOf(f, "r", 21)).err(), flow.ErrItemsExpired, "unfinished")
 		require.Len(t, follow(f, e, "r", 0).take(20), 20)
+	})
+}
+
+func TestOlderStreamKeepsItsPositions(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerEcho(e)
+		start(f, w, "r", []string{"a", "b"})
+		older := `"stream":{"origin":"` + bson.NewObjectID().Hex() + `"},"generation":` // has no start
+		data := bson.M{"$replaceOne": bson.M{"input": "$data", "find": `"generation":`, "replacement": older}}
+		_, err := f.client.Database(f.db).Collection("flow_executions").UpdateByID(f.ctx(), "r", bson.A{bson.M{"$set": bson.M{"data": data}}})
+		require.NoError(t, err)
+		f.drain(e)
+		_, err = w.Start(f.ctx(), "r", []string{"c"}, flow.StartOptions{Rerun: true})
+		require.NoError(t, err)
+		f.drain(e)
+
+		r := follow(f, e, "r", 1)
+		require.Equal(t, []string{"b", "c"}, r.rest())
+		require.EqualValues(t, 3, r.items[1].Position)
+	})
+}
+
+func TestPositionOfADeletedStreamSkipsNoItemOfANewRun(t *testing.T) {
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		w := registerEcho(e)
+		start(f, w, "r", []string{"a", "b"})
+		f.drain(e)
+		saved := f.describe(e, "r").Items[1].Position
+		require.NoError(t, e.Delete(f.ctx(), "r"))
+		start(f, w, "r", []string{"c", "d", "e"})
+		f.drain(e)
+
+		for _, after := range []int64{saved, 2} { // the positions of an older stream begin at 1
+			err := follow(f, e, "r", after).err()
+			require.ErrorIs(t, err, flow.ErrItemsExpired)
+			require.ErrorContains(t, err, "is not from the current stream")
+		}
+		first := f.describe(e, "r").Items[0].Position
+		require.Less(t, first, int64(1<<53), "JavaScript would round it")
+		require.Equal(t, []string{"c", "d", "e"}, follow(f, e, "r", first-1).rest())
+		require.Equal(t, []string{"d", "e"}, follow(f, e, "r", first).rest())
 	})
 }

@@ -38,7 +38,7 @@ func (c *Context) blockForOperator(try *attempt, cause string) {
 	a := c.activation
 	state := &try.state
 	state.MustResolve = true
-	state.MustFinish = false
+	state.MayRepeat = false
 	state.Interrupted = true
 	state.Attempts = try.number
 	state.Until = time.Time{}
@@ -90,7 +90,7 @@ func unusableRunResultBug(workflow string, cause error) error {
 func (r *run) allowRepeatingSteps() {
 	for name, call := range r.Calls {
 		if call.AwaitsResume() {
-			call.MustFinish = true
+			call.MayRepeat = true
 			r.Calls[name] = call
 		}
 	}

@@ -163,7 +163,6 @@ func TestUnusableResultBlocksEveryKindOfStep(t *testing.T) {
 		"Interruptible":       func(s *shipping) call { return s.ship(flow.StepOptions{Interruptible: true}) },
 		"hidden error":        intercept(func(error) error { return nil }),
 		"replaced error":      intercept(func(error) error { return mongostore.Permanent(errOrderRejected) }),
-		"Strict":              func(s *shipping) call { s.opts.Strict = true; return s.ship() },
 		"Parallel":            func(s *shipping) call { return inParallel(s.ship(), rejectOrder) },
 		"ForEach": func(s *shipping) call {
 			return func(c *flow.Context) error {
@@ -361,7 +360,6 @@ func TestUnusableResultNeverTurnsIntoAFailureAfterResume(t *testing.T) {
 
 func TestResumedStepCountsAsAStoredCall(t *testing.T) {
 	withShipping(t, func(_ *testing.T, s *shipping) {
-		s.opts.Strict = true
 		s.begin(s.charge("a"), s.ship())
 		s.fix()
 		s.deploy(s.charge("a"), func(c *flow.Context) error {
@@ -433,6 +431,7 @@ func TestUnusableResultOfAnActionKeepsItsUndo(t *testing.T) {
 	})
 }
 
+// Only an older run can have decided to undo an action that has no outcome.
 func TestUnusableResultOfAnActionBlocksTheUndos(t *testing.T) {
 	withShipping(t, func(_ *testing.T, s *shipping) {
 		s.loseReplies("ship")
@@ -440,7 +439,9 @@ func TestUnusableResultOfAnActionBlocksTheUndos(t *testing.T) {
 		start(s.fixture, s.w, "r", 0)
 		s.drain(s.e)
 		s.replies.Clear()
-		s.deployShipAction(func(call) call { return rejectOrder })
+		patchSnapshot(s.fixture, s.e, "r", func(run map[string]any) {
+			run["undoing"] = map[string]any{"valid_in": run["generation"], "steps": []string{"a", "ship"}, "status": "FAILED", "error": "rejected"}
+		})
 		s.advance(time.Minute)
 		s.requireStaysBlocked("charge a", "ship")
 

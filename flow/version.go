@@ -38,7 +38,9 @@ func Version(c *Context, current int) int {
 // checkVersion returns version, or blocks the run if that is above current.
 func (c *Context) checkVersion(version, current int) int {
 	if version > current {
-		c.stopIf(&bugError{fmt.Sprintf("the run has version %d, but this engine's code has version %d", version, current), true})
+		const format = "the run has version %[1]d, but this engine's code has version %[2]d\n" +
+			"The run continues once an engine has the code of version %[1]d, so after a rollback, deploy that code again."
+		c.stopIf(&bugError{fmt.Sprintf(format, version, current), true})
 	}
 	return version
 }

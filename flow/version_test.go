@@ -141,7 +141,7 @@ func TestCheckReplayNamesWhatADeployWouldBreak(t *testing.T) {
 			"renamed step":       {inOrder(steps.step("pay"), rest), `"step charge", "step notify"; it stops at "step pay"`},
 			"renamed begun step": {inOrder(charge, waits("shipped", "a", "tell")), `does not reach "step notify";`},
 			"renamed signal":     {inOrder(charge, waits("sent", "a", "notify")), `does not reach "signal shipped#1";`},
-			"renamed source":     {inOrder(charge, waits("shipped", "b", "notify")), `does not reach "select decision: signal a";`},
+			"renamed source":     {inOrder(charge, waits("shipped", "b", "notify")), missesCall("select decision: signal a")},
 			"removed steps":      {func(*flow.Context) error { return errors.New("gone") }, `"step charge", "step notify"; it returns`},
 			"changed type":       {inOrder(decodesCharge, rest), "the checkpoint step charge cannot be decoded"},
 			"panic":              {func(*flow.Context) error { panic("nil map") }, "panic: nil map"},

@@ -208,15 +208,12 @@ func (a *activation) applyProgressLocked(r *run) {
 	a.publisher.applyLocked(r)
 	a.applyCancelReceiptLocked(r)
 	a.applyReachedExceptionsLocked(r)
-	a.dryRuns.applyLocked(r)
 	a.tickets.applyLocked(r)
 	a.maps.applyLocked(r)
 	a.children.applyLocked(r)
 	a.applyChildWaitsLocked(r)
 	a.applyPeriods(r)
 	a.calls.applyLocked(r, a.initial)
-	a.position.markAddedCallsLocked(r.Calls)
-	a.position.markReachedCallsLocked(r.Calls)
 	a.attempts.applyLocked(r, !a.calls.hasNewCheckpoint)
 }
 

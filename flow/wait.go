@@ -20,9 +20,11 @@ import (
 //
 // The timeout counts from when the call is first reached, by Config.Clock. Zero waits forever, and a negative timeout takes any
 // unread signal without waiting. A signal that was sent before the deadline, by the sender's clock, takes precedence over a timeout.
-// A later signal stays unread, as does a signal that does not decode into T; see Description.RejectedSignals. A signal also takes
-// precedence over a cancellation, but under Options.Strict only if the signal came first. Context.GuardSignals keeps the wait from ending
-// past a signal that it cannot read.
+// A later signal stays unread. A signal also takes precedence over a cancellation, if the signal came first.
+//
+// The run is blocked if the oldest signal cannot be read; see Description.RejectedSignals. That is so if its payload does not decode into
+// T, or if one of its objects both has a member that T lacks, and lacks a field that is neither a pointer nor tagged omitempty or omitzero.
+// A signal with an unexpected name blocks the run if the wait would time out or be cancelled; see Context.ExpectSignals.
 //
 // For a signal from Workflow.SignalWithStart in a cancelled run, see docs/flow-reference.md#starting-over.
 //
@@ -94,8 +96,27 @@ type waitCall struct {
 
 func (w waitCall) isSleep() bool { return w.outcomeAtDeadline != runlog.KindTimeout }
 
+// allSources returns the signals and children that the call waits for.
+func (w waitCall) allSources() []source {
+	if w.signalSource.reader != nil {
+		return []source{w.signalSource}
+	}
+	return w.sources
+}
+
+// lateness returns a function that reports whether the wait ignores a signal or a child's result from the given time.
+func (w waitCall) lateness(state callState, isNew bool) (isLate func(time.Time) bool) {
+	return func(at time.Time) bool {
+		return !state.Until.IsZero() && !at.Before(state.Until) && (w.isDeadlineFixed || !isNew && at.After(state.Since))
+	}
+}
+
 // replayOrWait returns the checkpoint of a wait, or suspends the branch if the wait has no outcome yet.
 func (c *Context) replayOrWait(w waitCall) *checkpoint {
+	for _, s := range w.allSources() {
+		c.activation.signals.expect(s.signalName)
+	}
+	c.noteWaitForCheck(w)
 	if cp := c.replayCall(w.name); cp != nil {
 		return cp
 	}
@@ -104,6 +125,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	state, isNew := a.calls.stateOrNew(w.name, a.now)
 	state.Signal = w.signalSource.signalName
 	state.Branch = string(c.path)
+	state.Item = c.itemHashes()
 	if isNew && !w.deadline.IsZero() {
 		state.Until = w.deadline.UTC()
 		if w.deadline.After(state.Since) {
@@ -111,7 +133,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 		}
 	}
 	if state.Sources == "" {
-		state.Sources = a.sourcesToStore(w)
+		state.Sources = w.sourcesToStore()
 	}
 	a.calls.setPending(w.name, state)
 	a.addSelectSources(w, state.Since)
@@ -119,10 +141,13 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 		changed := a.branches.nextChangeChannel()
 		cp, isHeld := c.checkWait(w, state, isNew)
 		if cp != nil {
+			// If the lease is lost, the new holder may have begun this wait long ago, and a signal that seems timely may be late.
+			if isNew && isClosed(a.branches.windingDown) {
+				c.yield()
+			}
 			c.yieldIfDue()
 			cp = c.storeCheckpoint(c.stampCheckpoint(cp, state.Since))
 			a.removeSelectSources(w)
-			a.signals.wakeHeldWaits(cp)
 			return cp
 		}
 		if isHeld && isNew {
@@ -138,7 +163,7 @@ func (c *Context) replayOrWait(w waitCall) *checkpoint {
 	}
 }
 
-// checkWait returns the outcome of a wait, or nil if it has none yet. isHeld means that only GuardSignals keeps the wait from ending.
+// checkWait returns the outcome of a wait, or nil if it has none yet. isHeld means that an unread signal keeps the wait from ending.
 func (c *Context) checkWait(w waitCall, state callState, isNew bool) (_ *checkpoint, isHeld bool) {
 	a := c.activation
 	// Before reporting a timeout, require a read of the run from the deadline or later. An older read could lack a signal that came in time.
@@ -151,50 +176,58 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) (_ *checkpo
 		}
 	}
 	r := c.recentRun(notBefore)
-	isLate := func(at time.Time) bool {
-		return !state.Until.IsZero() && !at.Before(state.Until) && (w.isDeadlineFixed || !isNew && at.After(state.Since))
-	}
-	if cp := c.checkSources(r, w, isLate); cp != nil {
+	isLate := w.lateness(state, isNew)
+	cp, held := c.checkSources(r, w, isLate)
+	if cp != nil {
 		return cp, false
 	}
-	cp := c.checkCancelAndDeadline(r, w, isOver)
-	if cp != nil && !w.isSleep() && a.signals.holdWait(r, w.name, isLate, cp.Kind == runlog.KindCancelled) {
-		return nil, true
+	isCancelled := c.mustCancel(r)
+	if held == nil && (isCancelled || isOver) && !w.isSleep() {
+		held = a.signals.findUnexpected(r, isLate, isCancelled)
 	}
-	return cp, false
-}
-
-// checkCancelAndDeadline returns the outcome of a wait that has no ready source, or nil if the wait continues.
-func (c *Context) checkCancelAndDeadline(r *run, w waitCall, isOver bool) *checkpoint {
+	a.signals.noteChecked(r, w, held)
 	switch {
-	case c.mustCancel(r, w.name):
-		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}
-	// In a cancelled run, also end a sleep that a deploy has added. That sleep would otherwise delay the compensation.
-	case isOver, w.isSleep() && r.Cancel && !c.sawCancel:
-		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}
-	case r.Cancel && !c.sawCancel:
-		c.stopIf(c.activation.waitAheadBug(w))
+	case held != nil:
+		return nil, true
+	case isCancelled:
+		return &checkpoint{Name: w.name, Kind: runlog.KindCancelled}, false
+	case isOver:
+		return &checkpoint{Name: w.name, Kind: w.outcomeAtDeadline}, false
 	}
-	return nil
+	return nil, false
 }
 
-// checkSources returns the outcome of a wait whose signal or source has arrived in time, or nil.
-func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) *checkpoint {
-	if w.sources != nil {
-		return c.checkSelect(r, w, isLate)
+// checkSources returns the outcome of a wait whose signal or source has arrived in time, or the hold of a signal that cannot be read. The
+// sources after that signal must not win, or a malformed "reject" would lose to "approve".
+func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) (*checkpoint, *hold) {
+	a := c.activation
+	for _, s := range w.allSources() {
+		if s.child != nil {
+			if c.isChildReady(r, *s.child, isLate) {
+				return w.choose(s), nil
+			}
+			continue
+		}
+		ready, held := a.signals.nextSignal(c, r, s, isLate)
+		switch {
+		case held != nil:
+			return nil, held
+		case ready != nil && w.sources != nil:
+			return w.choose(s), nil
+		case ready != nil:
+			read := s.reader.readPart(a, ready.Payload)
+			return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: ready.Payload, Read: read, Signal: ready.Number, SentAt: ready.At}, nil
+		}
 	}
-	if s, ok := c.activation.signals.nextSignal(c, r, w.name, w.signalSource, isLate); ok {
-		read := w.signalSource.reader.readPart(c.activation, s.Payload)
-		return &checkpoint{Name: w.name, Kind: runlog.KindSignal, Data: s.Payload, Read: read, Signal: s.Number, SentAt: s.At}
-	}
-	return nil
+	return nil, nil
 }
 
 // Source is something that Select can wait for: a *Child, or the result of OnSignal.
 type Source interface{ source() source }
 
-// OnSignal returns a Source that is ready when the run has an unread signal with the given name that decodes into T. Use the
-// same T for the WaitForSignal or Answer that reads it. A request of Engine.Ask that does not decode is rejected and dropped.
+// OnSignal returns a Source that is ready when the run has an unread signal with the given name that can be read into T. Use the
+// same T for the WaitForSignal or Answer that reads it. A signal that cannot be read blocks the run as in WaitForSignal, unless an earlier
+// source is ready. A request of Engine.Ask that cannot be read is rejected and dropped.
 func OnSignal[T any](name string) Source {
 	return source{signalName: name, reader: readerOf[T]{}}
 }
@@ -235,20 +268,16 @@ func SelectUntil(c *Context, name string, t time.Time, sources ...Source) (int, 
 func (c *Context) selectSource(name string, w waitCall, sources []Source) (int, error) {
 	w.sources = c.validateSources(sources)
 	c.blockIfSourceIsLost(w)
-	c.activation.dryRuns.noteSelectSources(w)
+	c.activation.noteSelectSources(w)
 	cp := c.replayOrWait(w)
 	if err := c.deliverCheckpointError(cp, name); err != nil {
 		return -1, err
-	}
-	if c.activation.dryRuns.hasSkipped(cp) {
-		return c.activation.dryRuns.guessSource(c, w), nil
 	}
 	var winner string
 	_ = json.Unmarshal([]byte(cp.Data.JSON), &winner) // a damaged value matches no source, which blocks the run below
 	i := slices.IndexFunc(w.sources, func(s source) bool { return s.name() == winner })
 	if i < 0 {
-		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources; keep that source until those runs have finished",
-			cp.Name, winner))
+		c.stopIf(bugf("%q has chosen %q, which is no longer among its sources\n%s", cp.Name, winner, remedyForLostSource(winner)))
 	}
 	return i, nil
 }
@@ -334,34 +363,23 @@ func (a *activation) removeSelectSources(w waitCall) {
 	}
 }
 
-// checkSelect returns the outcome of a Select that has a ready source, or nil.
-func (c *Context) checkSelect(r *run, w waitCall, isLate func(time.Time) bool) *checkpoint {
-	for _, s := range w.sources {
-		var isReady bool
-		if s.child == nil {
-			_, isReady = c.activation.signals.nextSignal(c, r, w.name, s, isLate)
-		} else {
-			isReady = c.isChildReady(r, w, *s.child, isLate)
-		}
-		if isReady {
-			winner, _ := json.Marshal(s.name())
-			return &checkpoint{Name: w.name, Kind: runlog.KindResult, Data: payload{JSON: string(winner)}}
-		}
-	}
-	return nil
+// choose returns the outcome of a Select whose source s is ready.
+func (w waitCall) choose(s source) *checkpoint {
+	winner, _ := json.Marshal(s.name()) // strings always encode
+	return &checkpoint{Name: w.name, Kind: runlog.KindResult, Data: payload{JSON: string(winner)}}
 }
 
 // isChildReady reports whether a child has finished before the Select's deadline. After the deadline it reads the child's own run, because
 // busy workers may have delayed the notification of a child that did finish in time.
-func (c *Context) isChildReady(r *run, w waitCall, ch childRef, isLate func(time.Time) bool) bool {
+func (c *Context) isChildReady(r *run, ch childRef, isLate func(time.Time) bool) bool {
 	a := c.activation
 	if a.children.mayHaveNewResult(ch.resultCallName, r) {
 		c.stopIf(a.children.readResults(r.Wakeups))
 	}
 	if cp := a.history.Get(ch.resultCallName); cp != nil && !isLate(cp.At) {
-		return cp.Kind != runlog.KindCancelled || !c.mustCancel(r, w.name)
+		return cp.Kind != runlog.KindCancelled || !c.mustCancel(r)
 	}
-	if !isLate(a.now()) || c.mustCancel(r, w.name) {
+	if !isLate(a.now()) || c.mustCancel(r) {
 		return false
 	}
 	q, err := a.queueNamed(ch.idAndQueue.Queue)

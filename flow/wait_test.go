@@ -133,7 +133,10 @@ func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var reached []time.Time
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
-			if reached = append(reached, f.clock.Now()); len(reached) > 3 {
+			if !flow.IsDryRun(c) {
+				reached = append(reached, f.clock.Now())
+			}
+			if len(reached) > 3 {
 				return 0, errors.New("woken again and again")
 			}
 			return 0, flow.Sleep(c, "pause", time.Hour+400*time.Nanosecond)
@@ -147,30 +150,32 @@ func TestDeadlineBetweenMicrosecondsWakesRunOnce(t *testing.T) {
 	})
 }
 
-func TestTimelySignalIsSeenBehindStepThatDeployAdded(t *testing.T) {
+func TestTimelySignalThatArrivesDuringTheReplayIsSeen(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
-		wait := func(c *flow.Context) (string, error) { return flow.WaitForSignal[string](c, "approval", time.Hour) }
-		old, run := startFunc(f, func(c *flow.Context) (int, error) {
-			return 0, flow.Parallel(c,
-				func(c *flow.Context) error { _, err := wait(c); return err },
-				func(c *flow.Context) error { return flow.Sleep(c, "just before", time.Hour-time.Millisecond) },
-			)
+		beforeReplay := func() {}
+		e, run := startFunc(f, func(c *flow.Context) (approval string, _ error) {
+			if !flow.IsDryRun(c) {
+				beforeReplay()
+			}
+			err := flow.Parallel(c, sleepFor("just before", time.Hour-time.Millisecond), func(c *flow.Context) (err error) {
+				approval, err = flow.WaitForSignal[string](c, "approval", time.Hour)
+				return err
+			})
+			return approval, err
 		})
-		f.drain(old)
+		f.drain(e)
+		sender := f.engine(flow.Options{})
+		beforeReplay = sync.OnceFunc(func() {
+			f.expectNoError(sender.Signal(f.ctx(), "run", "approval", "yes", ""))
+			f.clock.Advance(time.Millisecond) // too short for the snapshot to count as old
+		})
 
 		f.clock.Advance(time.Hour - time.Millisecond)
-		f.drain(deployFunc(f, func(c *flow.Context) (int, error) {
-			_ = flow.Do(c, "added", func(ctx context.Context) error {
-				defer f.clock.Advance(time.Millisecond) // too short for the snapshot to count as old
-				return old.Signal(ctx, "run", "approval", "yes", "")
-			})
-			approval, err := wait(c)
-			return len(approval), err
-		}))
+		f.drain(e)
 
-		f.requireStatus(old, "run", "DONE")
-		require.Equal(t, len("yes"), result(f, run))
+		f.requireStatus(e, "run", "DONE")
+		require.Equal(t, "yes", result(f, run))
 	})
 }
 
@@ -182,8 +187,10 @@ func stallLeaseHolder[Out any](f *fixture, clock *mongostoretest.Clock, fn func(
 	claimed, markClaimed := context.WithCancel(ctx)
 	released, release := context.WithCancel(ctx)
 	registerFunc(e, func(c *flow.Context) (Out, error) {
-		markClaimed()
-		<-released.Done()
+		if !flow.IsDryRun(c) {
+			markClaimed()
+			<-released.Done()
+		}
 		return fn(c)
 	})
 	var drained sync.WaitGroup
@@ -226,10 +233,11 @@ func TestOldLeaseHolderPastDeadlineSeesSignalThatNewHolderTook(t *testing.T) {
 	})
 }
 
-func TestOldLeaseHolderBeforeDeadlineSeesTimeoutOfNewHolder(t *testing.T) {
+func TestOldLeaseHolderTakesNoLateSignalAtAWaitThatIsNewToIt(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seenByOld, seenByNew []string
-		deadline, oldClock := f.clock.Now().Add(time.Minute), mongostoretest.NewClock(f.clock.Now())
+		deadline := f.clock.Now().Add(time.Minute)
+		oldClock := mongostoretest.NewClock(f.clock.Now())
 		e, _ := startFunc(f, recordApproval(&seenByNew, f.clock, deadline))
 		resumeOld := stallLeaseHolder(f, oldClock, recordApproval(&seenByOld, oldClock, deadline))
 
@@ -238,9 +246,10 @@ func TestOldLeaseHolderBeforeDeadlineSeesTimeoutOfNewHolder(t *testing.T) {
 		require.NoError(t, e.Signal(t.Context(), "run", "approval", "too late", ""))
 		oldClock.Advance(2 * time.Second) // so that it reads the run again, and finds the signal
 		resumeOld()
+		f.drain(e) // the signal has woken the run
 
-		require.Equal(t, []string{`"" flow: timeout`}, seenByOld)
-		require.Equal(t, seenByOld, slices.Compact(seenByNew))
+		require.Empty(t, seenByOld)
+		require.Equal(t, []string{`"" flow: timeout`}, slices.Compact(seenByNew))
 		require.Equal(t, 1, f.describe(e, "run").UnreadSignals)
 		f.requireStatus(e, "run", "WAITING")
 	})
@@ -338,6 +347,8 @@ func TestSelectRemovesAllItsPendingCalls(t *testing.T) {
 
 		require.Equal(t, "signal end#1", f.describe(e, "run").Summary.ActivePath)
 		require.Len(t, snapshotFields(f, e, "run")["calls"], 1)
+		require.NoError(t, e.Signal(f.ctx(), "run", "b", 1, "")) // the first signal of any name wakes the run
+		f.drain(e)
 		require.NoError(t, e.Signal(f.ctx(), "run", "b", 1, ""))
 		f.requireStatus(e, "run", "WAITING")
 	})
@@ -359,6 +370,9 @@ func TestSelectTimesOutAndIsCancelled(t *testing.T) {
 		f.clock.Advance(2 * time.Hour)
 		require.NoError(t, e.Signal(f.ctx(), "late", "a", 1, ""))
 
+		f.drain(e)
+		requireBlockedBy(f, e, "undecodable", `holds the wait "select decision"`)
+		require.NoError(t, e.DiscardSignals(f.ctx(), "undecodable", "a"))
 		f.drain(e)
 
 		for id, want := range map[string]string{

@@ -15,6 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
@@ -83,7 +84,8 @@ func (e *Engine) checkNewNameLocked(caller, name string, isTaken bool) {
 // ContinueAsNew returns an error that makes a run continue with a new input and without checkpoints. The workflow function must return
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
 // all. The run keeps its ID, labels, state, replies, unread signals, stream and deadline. It also keeps a cancellation that no call has
-// returned yet. Its unfinished children from StartChild are cancelled. An open action blocks the run, so call Keep first.
+// returned yet. If a call has returned ErrCancelled, the run ends CANCELLED instead. Its unfinished attached children are cancelled.
+// An open action blocks the run, so call Keep first.
 //
 // A run that is not a child keeps its original input beside the new one, so both count toward the 16 MiB of its document.
 func ContinueAsNew(in any) error { return &continueAsNewError{in} }
@@ -109,6 +111,11 @@ func (w *Workflow[In, Out]) Handle(id string) *Handle[Out] {
 	return &Handle[Out]{engine: w.engine, workflow: w.name, id: id}
 }
 
+// handleOf returns the handle of a run that a start has just written or read.
+func (w *Workflow[In, Out]) handleOf(r *run) *Handle[Out] {
+	return &Handle[Out]{engine: w.engine, workflow: w.name, id: r.ID, startedAt: r.StartedAt, minVersion: r.Version}
+}
+
 // StartOptions configures a new run.
 type StartOptions struct {
 	// Labels let Engine.List find the run. They have the limits of mongostore.Labeled.
@@ -125,7 +132,7 @@ type StartOptions struct {
 	Timeout time.Duration
 	// Rerun makes Start replace a finished run with the same ID, so the ID has at most one unfinished run. The new run has the
 	// new input and options, no checkpoints and new idempotency keys. It keeps the signal keys, and continues the stream.
-	// A child cannot be rerun.
+	// The finished run becomes an ended Period. A child cannot be rerun.
 	Rerun bool
 }
 
@@ -157,13 +164,16 @@ func (r *run) applyOptions(o StartOptions) {
 	}
 }
 
-// Start stores a new run for an engine to execute. It is idempotent: if the workflow already has a run with this
-// ID, Start returns its handle and ignores in. That holds even for a finished run, unless StartOptions.Rerun is set. Start
-// joins an open transaction in ctx. It stores the result of Config.Carry for StepInfo.Carried. opts takes at most one value.
+// Start stores a new run for an engine to execute. It is idempotent: if the workflow already has a run with this ID and input, Start
+// returns its handle and ignores opts. That holds even for a finished run, unless StartOptions.Rerun is set. Start joins an open
+// transaction in ctx. It stores the result of Config.Carry for StepInfo.Carried. opts takes at most one value.
+//
+// Start compares in with the decoded input with which the run began, and ignores a field that a deploy has added since. So do not put the
+// current time or a random value into in. See docs/flow-reference.md#repeating-start.
 //
 // Start silently misses a transaction of version 1 of the MongoDB driver; see docs/servers.md#version-1-of-the-driver.
 //
-// Returns ErrExists if another workflow of the queue has a run with this ID.
+// Returns ErrExists if the run with this ID has another input, or belongs to another workflow of the queue.
 // Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if in exceeds 4 MiB when encoded.
 // After ErrUnknownOutcome, repeat the call. With Rerun, that starts a second run if the first has finished meanwhile.
 func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ...StartOptions) (*Handle[Out], error) {
@@ -178,14 +188,30 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 	if err != nil {
 		return nil, err
 	}
+	if existing != nil && existing.knowsFirstInput() {
+		first, _, _ := existing.firstArguments()
+		if !isSameInput[In](w.engine, first, r.Input) {
+			return nil, fmt.Errorf("%w; repeat that input, use another ID, or set StartOptions.Rerun once the run has finished: %w",
+				hook.ErrOtherInput, &mongostore.ConflictError{ExecutionID: id, Actual: existing.Version})
+		}
+	}
 	w.engine.nudgeLimitAfterStart(ctx, r.Ticket)
-	h := w.Handle(id)
+	h := w.handleOf(cmp.Or(existing, r))
 	if existing == nil {
 		h.createdAt = time.Now()
-	} else {
-		h.minVersion = existing.Version
 	}
 	return h, nil
+}
+
+// knowsFirstInput reports whether firstArguments certainly returns the input with which r was started or last rerun. An older run has
+// dropped its FirstInput when it became DONE, and may have been rewound since. It then looks like a rerun that has not continued as new.
+func (r *run) knowsFirstInput() bool {
+	_, _, areKnown := r.firstArguments()
+	mayHaveBeenDone := r.Status == runformat.Done || len(r.generations()) > 1
+	beganByRerun := slices.ContainsFunc(r.EndedPeriods, func(p runformat.EndedPeriod) bool {
+		return p.EndedBy == runformat.EndedByRerun && p.Next == r.generations()[0]
+	})
+	return areKnown && (r.Restarts == 0 || r.FirstInput.Size() > 0 || !mayHaveBeenDone || beganByRerun)
 }
 
 // prepareRun checks the arguments of Start, and returns a run that is not stored yet.
@@ -289,11 +315,15 @@ type Handle[Out any] struct {
 	engine       *Engine
 	workflow, id string
 	createdAt    time.Time // zero unless Start has just created the run
-	minVersion   int64     // the version that a start has seen or written, unless Start created the run; otherwise 0
+	startedAt    time.Time // of the run that a start has seen or written; otherwise zero
+	minVersion   int64     // the version of that run; otherwise 0
 }
 
 // Result waits until the run has finished, and returns its result. If this engine finishes the run, Result returns at once. Otherwise it
 // polls; see docs/flow-reference.md#polling-for-results. It keeps waiting while the server is unavailable.
+//
+// Result never returns the result of a run that was replaced before the call, unless the start of that run has returned the handle. For a
+// handle from Workflow.Handle, it therefore confirms a polled result with a linearizable read.
 //
 // Returns a *WorkflowError if the run is FAILED, ErrCancelled if it is CANCELLED, and ctx's error if ctx ends first.
 // If the run was cancelled by StartOptions.Timeout, the error also matches ErrTimeout.
@@ -333,14 +363,14 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	ctx = mongox.MarkRetried(ctx)
 	load := func() (*run, error) {
 		r := new(run)
-		err := h.engine.confirmIfEnded(ctx, h.id, func() error {
-			err := h.engine.runs.Load(ctx, h.id, r)
-			if err == nil && isOver(r) && r.Version < h.minVersion { // a stale read of the replaced run, or a new run after a deletion
-				return errOtherState
-			}
-			return err
-		})
-		return r, ignoreErrUnchanged(err)
+		err := h.engine.runs.Load(ctx, h.id, r)
+		isKnown := !h.startedAt.IsZero() && r.StartedAt.Equal(h.startedAt) && r.Version >= h.minVersion
+		// Just after an election, Load can show no run, or a finished one that has since been replaced or reopened.
+		if errors.Is(err, mongostore.ErrNotFound) || err == nil && isOver(r) && !isKnown {
+			r = new(run)
+			err = h.engine.leases.LoadCurrent(ctx, h.id, r)
+		}
+		return r, err
 	}
 	return h.engine.await(ctx, w, h.createdAt, earlyResultPollInterval, load, isOver)
 }

@@ -20,9 +20,10 @@ func keptTexts(ctx context.Context, e *flow.Engine) (any, error) {
 		if err == nil && !item.Discard {
 			err = item.Decode(&text)
 		}
-		if position++; err == nil && item.Position != position {
+		if err == nil && position != 0 && item.Position != position+1 {
 			err = errors.New("the positions have a gap")
 		}
+		position = item.Position
 		if err != nil {
 			return nil, err
 		}

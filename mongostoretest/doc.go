@@ -7,7 +7,7 @@
 //		var clock mongostoretest.Clock
 //		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: &clock, Logger: slog.Default()})
 //		...
-//		engine, err := flow.New(store, flow.Options{Strict: true})
+//		engine, err := flow.New(store, flow.Options{})
 //		...
 //		order := flow.Register(engine, "order", func(c *flow.Context, item string) (string, error) {
 //			return flow.WaitForSignal[string](c, "paid", 48*time.Hour)

@@ -76,7 +76,7 @@ func ExampleClock_RunFor_flow() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

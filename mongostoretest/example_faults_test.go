@@ -71,7 +71,7 @@ func ExampleCrashAfterEachWrite() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		e, err := flow.New(store, flow.Options{Strict: true})
+		e, err := flow.New(store, flow.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -22,7 +22,7 @@ func ExampleCheckRuns() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ func retryFor(tb testing.TB, d time.Duration, opts flow.StepOptions) (retries, c
 	server := mongotest.ReplicaSet(tb)
 	_, db := server.Database(tb)
 	store := storetest.New(tb, server.Client(tb, options.Client().SetMonitor(rec.Monitor())), mongostore.Config{Database: db, Clock: &clock})
-	engine := storetest.NewEngine(tb, store, flow.Options{Strict: true})
+	engine := storetest.NewEngine(tb, store, flow.Options{})
 	_, err := flow.Register(engine, "job", func(c *flow.Context, _ int) (int, error) {
 		return 0, flow.Do(c, "charge", func(context.Context) error { attempts.Add(1); return errors.New("no route") }, opts)
 	}).Start(tb.Context(), "run-1", 0)

@@ -73,8 +73,10 @@ func createJSONFile(path string, v any) error {
 }
 
 // CheckRuns checks that the workflows and actions that are registered in e can continue the runs in a file of [SaveRuns]. It checks each
-// run as [flow.Engine.CheckReplay] does, and reports every conflict as an error of the test. Give e the Options and the Config.Codec that
-// you deploy. CheckRuns executes no step and sends no command, so e's client needs no server.
+// run as [flow.Engine.CheckReplay] does, and reports every conflict as an error of the test. Examples are a renamed call, another input of
+// an action, items in another order, and an unread signal that would hold a wait.
+//
+// Give e the Options and the Config.Codec that you deploy. CheckRuns executes no step and sends no command, so e's client needs no server.
 //
 // CheckRuns also fails the test if e is nil or has another queue than the saved runs, or if the file is missing, is invalid or has
 // only the runs in which schedules keep their state.

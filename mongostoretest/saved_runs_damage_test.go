@@ -18,7 +18,7 @@ import (
 func TestCheckRunsReportsACheckpointWhoseNameContradictsItsKind(t *testing.T) {
 	t.Parallel()
 	d := newDeployment(t, nil, variedOptions())
-	registerVaried(d.Engine, purchase{}, "")
+	registerVaried(d.Engine, purchase{4200}, "")
 	valid := readText(t, variedRunsPath)
 	for _, name := range []string{"deposit", "sleep deposit", "retry 1 deposit", "action"} {
 		path := writeTempFile(t, strings.ReplaceAll(valid, `"name": "action deposit"`, `"name": "`+name+`"`))
@@ -110,23 +110,20 @@ func TestCheckRunsNeverPanics(t *testing.T) {
 	var file struct{ Runs []json.RawMessage }
 	require.NoError(t, json.Unmarshal([]byte(valid), &file))
 	path := writeTempFile(t, "")
-	for _, isStrict := range []bool{true, false} {
-		opts := variedOptions()
-		opts.Strict = isStrict
-		d := newDeployment(t, nil, opts)
-		registerVaried(d.Engine, purchase{}, "")
-		for seed := range uint64(seeds) {
-			random := rand.New(rand.NewPCG(seed, 0))
-			run := decodeJSON(t, string(file.Runs[random.IntN(len(file.Runs))]))
-			for range 1 + random.IntN(3) {
-				mutateJSON(t, random, run, donors)
-			}
-			text, err := json.Marshal(map[string]any{"format": 1, "queue": opts.Queue, "runs": []any{run}})
-			require.NoError(t, err)
-			require.NoError(t, os.WriteFile(path, text, 0o600))
-
-			output := strings.ReplaceAll(d.check(t, path), path, "")
-			require.NotContains(t, output, "panic", "seed %d: %s", seed, text)
+	opts := variedOptions()
+	d := newDeployment(t, nil, opts)
+	registerVaried(d.Engine, purchase{}, "")
+	for seed := range uint64(seeds) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		run := decodeJSON(t, string(file.Runs[random.IntN(len(file.Runs))]))
+		for range 1 + random.IntN(3) {
+			mutateJSON(t, random, run, donors)
 		}
+		text, err := json.Marshal(map[string]any{"format": 1, "queue": opts.Queue, "runs": []any{run}})
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path, text, 0o600))
+
+		output := strings.ReplaceAll(d.check(t, path), path, "")
+		require.NotContains(t, output, "panic", "seed %d: %s", seed, text)
 	}
 }

@@ -83,7 +83,7 @@ func (reversingCodec) Unmarshal(data []byte, v any) error {
 
 func variedOptions() flow.Options {
 	return flow.Options{
-		Strict: true, Queue: "billing", Limits: map[string]flow.Limit{"bank": {Total: flow.Quota{Rate: 1, Per: 24 * time.Hour}}},
+		Queue: "billing", Limits: map[string]flow.Limit{"bank": {Total: flow.Quota{Rate: 1, Per: 24 * time.Hour}}},
 	}
 }
 

@@ -26,7 +26,7 @@ func registerHourlyOrders(e *flow.Engine, step string) *cron.Schedules {
 func TestSaveRunsOmitsTheOwnRunOfAnEditableSchedule(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "executes a schedule")
-	d := newDeployment(t, nil, flow.Options{Strict: true})
+	d := newDeployment(t, nil, flow.Options{})
 	path := filepath.Join(t.TempDir(), "runs.json")
 	require.NoError(t, registerHourlyOrders(d.Engine, "charge").Set(t.Context(), "acme", cron.Spec{Cron: "0 * * * *"}))
 	d.clock.RunFor(t, time.Minute, d.Engine)
@@ -44,7 +44,7 @@ func TestCheckRunsNeedsARunBesidesThoseOfSchedules(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "a variant")
 	check := func(step, path string) string {
-		d := newDeployment(t, nil, flow.Options{Strict: true})
+		d := newDeployment(t, nil, flow.Options{})
 		registerHourlyOrders(d.Engine, step)
 		return d.check(t, path)
 	}

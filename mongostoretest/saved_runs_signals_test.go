@@ -24,7 +24,7 @@ func registerPayout[Bill any](e *flow.Engine) *flow.Workflow[int, int] {
 func TestCheckRunsFindsALostMemberThatARunHasReadFromASignal(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "a variant")
-	d := newDeployment(t, nil, flow.Options{Strict: true})
+	d := newDeployment(t, nil, flow.Options{})
 	_, err := registerPayout[struct{ Cents int }](d.Engine).Start(t.Context(), "r", 0)
 	require.NoError(t, err)
 	require.NoError(t, d.Signal(t.Context(), "r", "paid", json.RawMessage(`{"Cents":4200,"Other":1}`), ""))
@@ -33,7 +33,7 @@ func TestCheckRunsFindsALostMemberThatARunHasReadFromASignal(t *testing.T) {
 	mongostoretest.SaveRuns(t, d.Engine, path)
 	require.Empty(t, d.check(t, path))
 
-	renamed := newDeployment(t, nil, flow.Options{Strict: true})
+	renamed := newDeployment(t, nil, flow.Options{})
 	registerPayout[struct{ Amount int }](renamed.Engine)
 
 	require.Contains(t, renamed.check(t, path), `the checkpoint signal paid#1 has the member "Cents"`)

@@ -50,7 +50,7 @@ func requireVariedVerdicts(t *testing.T, codec mongostore.Codec, path string) {
 		"approved": `run "signalled" does not reach "signal approved#1"`,
 	} {
 		d := newDeployment(t, codec, variedOptions())
-		registerVaried(d.Engine, purchase{}, renamed)
+		registerVaried(d.Engine, purchase{4200}, renamed)
 		output := d.check(t, path)
 		require.Equal(t, want == "", output == "", "%s: %s", renamed, output)
 		require.Contains(t, output, want)
@@ -93,42 +93,40 @@ func TestSaveRunsOfEveryKind(t *testing.T) {
 func TestCheckRunsAgreesWithCheckReplay(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "checks many deploys")
-	for _, isStrict := range []bool{true, false} {
-		old, path := newDeployment(t, nil, flow.Options{Strict: isStrict}), filepath.Join(t.TempDir(), "runs.json")
-		order, ids := registerOrder[purchase](old.Engine, "shipped", "reserve", "charge"), []string{"order-1", "order-2"}
-		for _, id := range ids {
-			_, err := order.Start(t.Context(), id, purchase{4200})
-			require.NoError(t, err)
-		}
-		old.clock.RunFor(t, time.Hour, old.Engine)
-		mongostoretest.SaveRuns(t, old.Engine, path)
+	old, path := newDeployment(t, nil, flow.Options{}), filepath.Join(t.TempDir(), "runs.json")
+	order, ids := registerOrder[purchase](old.Engine, "shipped", "reserve", "charge"), []string{"order-1", "order-2"}
+	for _, id := range ids {
+		_, err := order.Start(t.Context(), id, purchase{4200})
+		require.NoError(t, err)
+	}
+	old.clock.RunFor(t, time.Hour, old.Engine)
+	mongostoretest.SaveRuns(t, old.Engine, path)
 
-		type wider struct{ Cents, Tax int }
-		type renamed struct{ Amount int }
-		for _, deploy := range []struct {
-			register func(*flow.Engine)
-			want     string
-		}{
-			{func(e *flow.Engine) { registerOrder[purchase](e, "shipped", "charge", "reserve") }, ""},
-			{func(e *flow.Engine) { registerOrder[wider](e, "shipped", "reserve", "charge") }, ""},
-			{func(e *flow.Engine) { registerOrder[purchase](e, "shipped", "reserve", "bill") }, `"step charge"`},
-			{func(e *flow.Engine) { registerOrder[purchase](e, "sent", "reserve", "charge") }, `"signal shipped#1"`},
-			{func(e *flow.Engine) { registerOrder[renamed](e, "shipped", "reserve", "charge") }, `the member "Cents"`},
-			{func(*flow.Engine) {}, `workflow "order" is not registered`},
-		} {
-			e := storetest.NewEngine(t, old.store, flow.Options{Strict: isStrict})
-			deploy.register(e)
-			want := ""
-			for _, id := range ids {
-				if err := e.CheckReplay(t.Context(), id); deploy.want == "" {
-					require.NoError(t, err)
-				} else {
-					require.ErrorContains(t, err, deploy.want)
-					want += "mongostoretest: the code cannot continue a run in " + path + ": " + err.Error() + "\n"
-				}
+	type wider struct{ Cents, Tax int }
+	type renamed struct{ Amount int }
+	for _, deploy := range []struct {
+		register func(*flow.Engine)
+		want     string
+	}{
+		{func(e *flow.Engine) { registerOrder[purchase](e, "shipped", "charge", "reserve") }, ""},
+		{func(e *flow.Engine) { registerOrder[wider](e, "shipped", "reserve", "charge") }, ""},
+		{func(e *flow.Engine) { registerOrder[purchase](e, "shipped", "reserve", "bill") }, `"step charge"`},
+		{func(e *flow.Engine) { registerOrder[purchase](e, "sent", "reserve", "charge") }, `"signal shipped#1"`},
+		{func(e *flow.Engine) { registerOrder[renamed](e, "shipped", "reserve", "charge") }, `the member "Cents"`},
+		{func(*flow.Engine) {}, `workflow "order" is not registered`},
+	} {
+		e := storetest.NewEngine(t, old.store, flow.Options{})
+		deploy.register(e)
+		want := ""
+		for _, id := range ids {
+			if err := e.CheckReplay(t.Context(), id); deploy.want == "" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, deploy.want)
+				want += "mongostoretest: the code cannot continue a run in " + path + ": " + err.Error() + "\n"
 			}
-			require.Equal(t, want, failureOutput(t, func(tb testing.TB) { mongostoretest.CheckRuns(tb, e, path) }))
 		}
+		require.Equal(t, want, failureOutput(t, func(tb testing.TB) { mongostoretest.CheckRuns(tb, e, path) }))
 	}
 }
 
@@ -154,7 +152,7 @@ func TestSaveRunsFailures(t *testing.T) {
 func TestCheckRunsValidatesTheFile(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "checks many files")
-	d, valid := newDeployment(t, nil, flow.Options{Strict: true}), readText(t, orderRunsPath)
+	d, valid := newDeployment(t, nil, flow.Options{}), readText(t, orderRunsPath)
 	registerOrder[purchase](d.Engine, "shipped", "charge")
 	edit := func(before, after string) string {
 		require.Contains(t, valid, before)

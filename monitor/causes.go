@@ -163,7 +163,11 @@ func (l causeListing[T]) countGroups(items []T, filter causeFilter, after string
 	}
 	for text, items := range members {
 		group := causeFilter{text, true}
-		groups = append(groups, causeGroup{text, l.url(group, after), l.difference(items[0]).Remedy, len(items), group == filter})
+		d := l.difference(items[0])
+		if d.Text != "" && !slices.ContainsFunc(items, func(item T) bool { return l.difference(item).Text != d.Text }) {
+			text = truncateBytes(d.Text, maxCausePatternBytes) // the masked parts are the same in all runs, and help to find the fix
+		}
+		groups = append(groups, causeGroup{text, l.url(group, after), strings.Join(d.Advice(), "\n"), len(items), group == filter})
 	}
 	slices.SortFunc(groups, func(a, b causeGroup) int { return cmp.Or(b.Count-a.Count, strings.Compare(a.Text, b.Text)) })
 	return groups

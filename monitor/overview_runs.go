@@ -57,14 +57,13 @@ func (m *monitor) readFailures(r *pageRequest, data *overviewPage) (err error) {
 	return err
 }
 
-// addBlockedRuns adds the findings for runs that a bug blocks. A strict run (see docs/flow-reference.md#strict-runs) is blocked if the
-// deployed code does not match its stored calls. Such runs get one finding for each kind of mismatch, with its remedy. All other blocked
-// runs share one finding.
+// addBlockedRuns adds the findings for blocked runs. Runs whose error names a remedy get one finding for each cause, with that remedy. All
+// other blocked runs share one finding.
 func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureCounts) {
-	var strict, others []runquery.Row
+	var withRemedy, others []runquery.Row
 	for _, row := range failing {
 		if row.Difference().Group != "" {
-			strict = append(strict, row)
+			withRemedy = append(withRemedy, row)
 			c.Blocked--
 		} else if row.Failure.IsBlocked() {
 			others = append(others, row)
@@ -72,16 +71,16 @@ func (l *findingList) addBlockedRuns(failing []runquery.Row, c runquery.FailureC
 	}
 	atLeast := ""
 	url := pageURL("stuck", "only", onlyBlocked)
-	if len(strict) > 0 && c.Failing > maxDisplayedCount { // only the first failing runs were read, so a group may be larger
+	if len(withRemedy) > 0 && c.Failing > maxDisplayedCount { // only the first failing runs were read, so a group may be larger
 		atLeast = "At least "
 	}
 	var differences findingList
 	listing := causeListing[runquery.Row]{differenceOf: runquery.Row.Difference, params: []string{"page", "stuck", "only", onlyBlocked}}
-	for _, g := range listing.countGroups(strict, causeFilter{}, "") {
-		text := atLeast + pluralize(g.Count, "run is", "runs are") + " blocked by a bug"
-		differences.add(urgencyBlocked, text, g.URL, escapeAndTruncate(g.Text+". "+g.Remedy, -1))
+	for _, g := range listing.countGroups(withRemedy, causeFilter{}, "") {
+		text := atLeast + pluralize(g.Count, "run is", "runs are") + " blocked"
+		differences.add(urgencyBlocked, text, g.URL, escapeErrorText(g.Text+".\n"+g.Remedy))
 	}
-	l.addFirst(differences, "more difference from the code blocks runs", "more differences from the code block runs", url)
+	l.addFirst(differences, "more cause blocks runs", "more causes block runs", url)
 	l.addCount(urgencyBlocked, c.Blocked, "run is blocked by a bug", "runs are blocked by a bug", url, describeMainCause(others, true))
 }
 

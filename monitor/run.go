@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/admin"
+	"github.com/execstore/mongostore/internal/base/causes"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -168,6 +169,11 @@ func isScheduleRun(run *mongostore.Inspection) bool {
 // HasPanicked reports whether a panic blocks the run.
 func (p *runPage) HasPanicked() bool {
 	return p.Failure != nil && p.Failure.IsBlocked() && strings.HasPrefix(p.Failure.Error, "panic: ")
+}
+
+// HasRemedy reports whether the run is blocked by an error that names its remedy. The page then adds no advice of its own.
+func (p *runPage) HasRemedy() bool {
+	return p.Stored.Blocked.Pending && causes.ParseDifference(p.Stored.Blocked.Error, "").Remedy != ""
 }
 
 // Tone returns the CSS classes of the section that explains the run's state.

@@ -118,7 +118,7 @@ func isFinished(e *mongostore.Inspection) bool { return !e.Summary.FinishedAt.Is
 
 func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirmationPage, error) {
 	consequence := "The run fails at once, without undoing its effects, and cannot be resumed. " +
-		"Its children from StartChild are cancelled, and those from RunChild keep running. " +
+		"Its attached children, such as those from StartChild, are cancelled. " +
 		"To let the run undo its effects, cancel it instead, or wait if it is already undoing them."
 	id, err := m.controlRun(r, selected, func(run *mongostore.Inspection) (string, error) {
 		if isScheduleRun(run) {

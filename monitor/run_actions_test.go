@@ -92,6 +92,7 @@ func TestRejectedRunActionsChangeNothing(t *testing.T) {
 	runs.Start(t, "r", nil, waitForGo)
 	runs.Start(t, "done", nil, func(*flow.Context, any) (any, error) { return nil, nil })
 	require.NoError(t, runs.Engine.Signal(t.Context(), "r", "other", strings.Repeat("x", 1<<20-10), ""))
+	runs.Drain(t)
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true, ControlActions: true})
 	valid, before := signalForm(t, pages, "r", "1"), runs.Describe(t, "r").Summary.Version
 	for _, c := range []struct {
@@ -103,7 +104,7 @@ func TestRejectedRunActionsChangeNothing(t *testing.T) {
 		{url.Values{"payload": {""}}, 400, "Invalid JSON"},
 		{url.Values{"payload": {"\"\xff\""}}, 400, "invalid UTF-8"},
 		{url.Values{"payload": {strings.Repeat("1", 1<<20+1)}}, 400, "the limit is 1048576"},
-		{url.Values{"payload": {`"one signal too many"`}}, 409, "Too many unread signals"},
+		{url.Values{"name": {"other"}, "payload": {`"one signal too many"`}}, 409, "Too many unread signals"},
 		{url.Values{"name": {""}}, 400, "name: must not be empty"},
 		{url.Values{"key": nil}, 400, "no deduplication key"},
 		{url.Values{"entry": {"r", "done"}}, 400, "exactly one run"},
@@ -147,7 +148,7 @@ func TestResumeRun(t *testing.T) {
 	}{
 		"retrying": {errors.New("declined"), "Retrying step charge: 1 attempt", "step charge done, 2 attempts"},
 		"failed":   {mongostore.Permanent(errors.New("declined")), `Failed flow: step "charge" failed: declined`, "step charge resume 1 done"},
-		"blocked":  {nil, "The next attempt is in 1 s. panic: a bug", "step charge done"},
+		"blocked":  {nil, "panic: a bug The run continues after a deploy fixes the cause. 1 attempt", "step charge done"},
 	} {
 		isFixed := false
 		runs.Start(t, id, nil, func(ctx *flow.Context, _ any) (any, error) {

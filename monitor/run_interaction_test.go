@@ -101,13 +101,14 @@ func TestRunPageNamesTheCallThatReceivedTheCancellation(t *testing.T) {
 		_ = flow.Sleep(c, "ignored", time.Hour)
 		return nil, cmp.Or(flow.Sleep(c, "month", time.Hour), flow.ContinueAsNew(nil))
 	})
+	runs.Clock.RunFor(t, 2*time.Hour, runs.Engine) // the run continues as new, and keeps its first input
 	redact := func(p monitor.Payload) string { return strings.ReplaceAll(string(p.Data), `"card":"secret"`, "") }
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{Payload: redact})
 	require.NoError(t, runs.Engine.Cancel(t.Context(), "r"))
 
 	runs.Drain(t)
-	requireTexts(t, pages, "r", `"sleep ignored" has received the cancellation`, "mongostore terminate")
-	runs.Clock.RunFor(t, time.Hour, runs.Engine)
-	text := requireTexts(t, pages, "r", `"sleep ignored" received an earlier cancellation`, "mongostore terminate", "first_input")
+	text := requireTexts(t, pages, "r", `"sleep ignored" has received the cancellation`, "mongostore terminate", "first_input")
 	require.NotContains(t, text, "secret", "Options.Payload can redact the first input")
+	runs.Clock.RunFor(t, time.Hour, runs.Engine)
+	require.NotContains(t, requireTexts(t, pages, "r", "CANCELLED"), "has received")
 }

@@ -82,6 +82,7 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 		return m.formatPayload(Payload{Step, run.ID, run.Summary.DefinitionID, data})
 	}
 	view := streamView{HidesValues: m.runs.hasCustomCodec, HasEarlier: len(items) > 0 && items[0].Position > run.Stored.Stream.Start+1}
+	base := run.Stored.Stream.Base()
 	latest := map[int64]*itemRow{}
 	isDiscarded := map[int64]bool{}
 	for _, item := range items {
@@ -89,7 +90,8 @@ func (m *monitor) newStreamView(run *executionPage, items []runlog.Item, joinsTe
 			isDiscarded[item.Attempt] = true
 			continue
 		}
-		row := &itemRow{Step: item.Step, First: item.Position, Last: item.Position, attempt: item.Attempt, isPiece: true}
+		number := item.Position - base
+		row := &itemRow{Step: item.Step, First: number, Last: number, attempt: item.Attempt, isPiece: true}
 		var formatted string
 		if value := []byte(item.Data.JSON); !view.HidesValues && len(value) > 0 {
 			_, _, row.isPiece = textOfItem(value)

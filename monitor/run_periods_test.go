@@ -82,6 +82,24 @@ func TestRunPageLinksToItsPeriods(t *testing.T) {
 	require.NotRegexp(t, "receipt 2|incomplete", text)
 }
 
+func TestRunPageLinksToThePeriodOfARerunByDefault(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "is a variant of the ordinary path")
+	r := monitortest.NewRuns(t, nil)
+	w := flow.Register(r.Engine, "order", func(c *flow.Context, receipt string) (any, error) {
+		return nil, r.Step(c, "charge", time.Millisecond, receipt, nil)
+	})
+	for _, receipt := range []string{"first receipt", "second receipt"} {
+		_, err := w.Start(t.Context(), "r", receipt, flow.StartOptions{Rerun: true})
+		require.NoError(t, err)
+		r.Drain(t)
+	}
+	pages := monitor.New(r.Engine.Store(), allActions)
+
+	requireText(t, pages, runURL("r"), "second receipt", "ended by Rerun")
+	requireText(t, pages, linkTo(t, pages, runURL("r"), "Period 1<"), "first receipt")
+}
+
 func TestOnlyKeptPeriodsHaveAPage(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

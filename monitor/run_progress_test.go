@@ -169,7 +169,7 @@ func TestRunPageSuspectsTheEngineOnlyIfWorkIsOverdue(t *testing.T) {
 	pages := monitor.New(runs.Engine.Store(), allActions)
 	runs.Start(t, "bug", nil, func(*flow.Context, any) (any, error) { panic("bug") })
 	runs.Start(t, "sleep", nil, func(c *flow.Context, _ any) (any, error) { return nil, flow.Sleep(c, "nap", time.Hour) })
-	requireTexts(t, pages, "bug", "log has the stack trace", "A signal with the wrong payload type stays unread.")
+	requireTexts(t, pages, "bug", "log has the stack trace", "A payload of the wrong type blocks the run.")
 	runs.Clock.Advance(time.Hour + time.Second)
 	require.NoError(t, runs.Engine.Resume(t.Context(), "bug"))
 	for _, id := range []string{"bug", "sleep"} {

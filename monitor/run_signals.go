@@ -21,8 +21,8 @@ func (p *runPage) SignalGroups() runquery.SignalGroups {
 	return groups[:min(len(groups), rowsPerPage)]
 }
 
-// UndecodableSignals returns the signals in p.RejectedSignals that were not discarded.
-func (p *runPage) UndecodableSignals() []flow.RejectedSignal { return p.filterRejectedSignals(false) }
+// UnreadableSignals returns the signals in p.RejectedSignals that were not discarded.
+func (p *runPage) UnreadableSignals() []flow.RejectedSignal { return p.filterRejectedSignals(false) }
 
 // DiscardedSignals returns the signals in p.RejectedSignals that were discarded.
 func (p *runPage) DiscardedSignals() []flow.RejectedSignal { return p.filterRejectedSignals(true) }
@@ -56,11 +56,19 @@ func (m *monitor) describeDiscardSignals(r *pageRequest, selected []string) (*co
 		return nil, &pageError{Code: http.StatusConflict, Title: "No such signal", Text: noSuchSignalText}
 	}
 	signals := pluralize(group.Count, "signal", "signals")
+	if group.Unreadable > 0 {
+		signals = pluralize(group.Unreadable, "unreadable signal", "unreadable signals")
+	}
+	consequence := "The run never reads a discarded signal. A held wait can then time out or be cancelled, so the run may undo its actions."
+	if group.Unreadable > 0 && group.Count > group.Unreadable {
+		consequence = "The run keeps " + pluralize(group.Count-group.Unreadable, "other signal", "other signals") +
+			" with this name, such as a corrected one. If that came too late, the wait times out or is cancelled, " +
+			"so the run may undo its actions."
+	}
 	return &confirmationPage{
-		Question: "Discard " + signals + " “" + escapeAndTruncateLine(name) + "” of “" + escapeAndTruncateLine(id) + "”?",
-		Consequence: "The run never reads a discarded signal. " +
-			"A wait that such a signal holds then times out or is cancelled, so the run may undo its actions.",
-		Button: "Discard " + signals, Selected: selected, Fields: []namedValue{{"signal", escapeFilterValue(name)}, {"token", group.Token}},
+		Question:    "Discard " + signals + " “" + escapeAndTruncateLine(name) + "” of “" + escapeAndTruncateLine(id) + "”?",
+		Consequence: consequence,
+		Button:      "Discard " + signals, Selected: selected, Fields: []namedValue{{"signal", escapeFilterValue(name)}, {"token", group.Token}},
 	}, nil
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
-	"github.com/execstore/mongostore/internal/testenv/storetest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
@@ -33,20 +32,18 @@ func sendSignals(t testing.TB, runs *monitortest.Runs, id string, names ...strin
 func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	t.Parallel()
 	runs := monitortest.NewRuns(t, nil)
-	runs.Engine = storetest.NewEngine(t, runs.Store, flow.Options{Strict: true})
 	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
-		c.GuardSignals()
 		return flow.WaitForSignal[any](c, "shipped", time.Hour)
 	})
 	sendSignals(t, runs, "r", "shippd")
 	runs.Clock.Advance(time.Hour)
 	runs.Drain(t)
 	pages := monitor.New(runs.Engine.Store(), allActions)
-	text := requireText(t, pages, runURL("r"), "Blocked by an unread signal", `the signal "shippd" is unread`, "backdate")
+	text := requireText(t, pages, runURL("r"), "Blocked by an unread signal", `the signal "shippd" is unexpected`, "ExpectSignals")
 	require.NotContains(t, text, "after a deploy fixes")
 
 	preview := submitPreview(t, pages, runURL("r"), formOfButton(t, monitortest.Get(t, pages, runURL("r")).Body, "Discard…"))
-	require.Contains(t, preview, "times out or is cancelled, so the run may undo its actions")
+	require.Contains(t, preview, "time out or be cancelled, so the run may undo its actions")
 	require.Equal(t, 1, runs.Describe(t, "r").UnreadSignals)
 	text = submit(t, pages, runURL("r"), formOfButton(t, preview, "Discard 1 signal"))
 	require.Contains(t, text, "The signals were discarded.")
@@ -55,6 +52,26 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 
 	text = requireText(t, pages, runURL("r"), "FAILED", flow.ErrTimeout.Error(), "Discarded signals shippd")
 	require.NotContains(t, text, "decode")
+}
+
+func TestDiscardKeepsACorrectedSignal(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[int](c, "shipped", time.Hour) })
+	for _, payload := range []any{"seven", true, 7} {
+		require.NoError(t, runs.Engine.Signal(t.Context(), "r", "shipped", payload, ""))
+	}
+	runs.Drain(t)
+	pages := monitor.New(runs.Engine.Store(), allActions)
+	requireText(t, pages, runURL("r"), "shipped: 3 unread, of which 2 cannot be read", "Signals that cannot be read")
+
+	preview := submitPreview(t, pages, runURL("r"), formOfButton(t, monitortest.Get(t, pages, runURL("r")).Body, "Discard…"))
+	require.Contains(t, preview, "keeps 1 other signal with this name, such as a corrected one")
+	submit(t, pages, runURL("r"), formOfButton(t, preview, "Discard 2 unreadable signals"))
+	runs.Drain(t)
+
+	require.Equal(t, "DONE", runs.Describe(t, "r").Summary.Status)
 }
 
 func TestDiscardDropsOnlyThePreviewedSignals(t *testing.T) {

@@ -52,6 +52,7 @@ func TestRunPage(t *testing.T) {
 	runs := monitortest.NewRuns(t, nil)
 	runs.FillOrder(t)
 	require.NoError(t, runs.Engine.Signal(t.Context(), "order-1042", "note", "fragile", ""))
+	runs.Drain(t) // the first signal of a name wakes the run
 	pages := monitor.New(runs.Engine.Store(), monitor.Options{})
 	text := withoutKeys(visibleText(t, pages, runURL("order-1042")))
 	for _, want := range []string{
@@ -84,14 +85,15 @@ func TestRunPageShowsRejectedSignalsAndResumedChildren(t *testing.T) {
 		require.NoError(t, runs.Engine.Signal(t.Context(), "r", "<stars>", stars, ""))
 	}
 	runs.Drain(t)
+	pages := monitor.New(runs.Engine.Store(), monitor.Options{Actions: true})
+	requireText(t, pages, runURL("r"), "<stars> still unread cannot be decoded into int")
+	require.NoError(t, runs.Engine.DiscardSignals(t.Context(), "r", "<stars>"))
+	runs.Drain(t)
 	require.NoError(t, runs.Engine.Resume(t.Context(), "r"))
 	runs.Drain(t)
 
-	text := visibleText(t, monitor.New(runs.Engine.Store(), monitor.Options{Actions: true}), runURL("r"))
-
-	for _, want := range []string{"<stars> still unread cannot be decoded into int", "child c resume 1 failed", "Retries the failed steps and children"} {
-		require.Contains(t, text, want)
-	}
+	requireText(t, pages, runURL("r"), "<stars> was discarded; cannot be decoded into int", "child c resume 1 failed",
+		"Retries the failed steps and children")
 }
 
 func TestRunPagesKeepTextAsText(t *testing.T) {

@@ -68,23 +68,30 @@ func TestValuesOfAnUndoingRunCanBeRedacted(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	for shownResult, codec := range map[string]mongostore.Codec{`"result":"***"`: nil, `"result":"7 bytes, encoded`: readableCodec{}} {
 		runs := monitortest.NewRuns(t, codec)
-		book, isDeployed := registerBooking(runs), false
+		book := registerBooking(runs)
+		isRewound := false
 		runs.Start(t, "r", nil, func(c *flow.Context, _ any) (any, error) {
-			if isDeployed {
+			_ = runs.Step(c, "check", 0, nil, nil)
+			if isRewound { // a run undoes an action and still has a result if it skips an action that a rewind has kept
 				return "hotel", nil
 			}
 			_, _ = book.Do(c, "room", "hotel")
-			_ = flow.Do(c, "tip", func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
 			return waitForGo(c, nil)
 		})
-		isDeployed = true
+		isRewound = true
+		_, err := runs.Engine.Store().Pause(t.Context(), "r")
+		require.NoError(t, err)
+		require.NoError(t, runs.Engine.Rewind(t.Context(), "r", "step check", "step room"))
 		require.NoError(t, runs.Engine.Cancel(t.Context(), "r"))
+		_, err = runs.Engine.Store().Resume(t.Context(), "r")
+		require.NoError(t, err)
 		runs.Drain(t)
 		redact := func(p monitor.Payload) string { return strings.ReplaceAll(string(p.Data), `"hotel"`, `"***"`) }
 		text := visibleText(t, monitor.New(runs.Engine.Store(), monitor.Options{Payload: redact}), runURL("r"))
 		require.NotContains(t, text, "hotel")
 		require.Contains(t, text, shownResult)
 		require.Equal(t, codec == nil, strings.Contains(text, `input of book "***"`))
-		require.Regexp(t, "It then ends as DONE.*Unreached payments .* need undoing. tip", text)
+		require.Contains(t, text, "It then ends as DONE")
+		require.NotContains(t, text, "Send a signal")
 	}
 }

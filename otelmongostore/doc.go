@@ -7,7 +7,7 @@
 //
 //	store, err := mongostore.New(client, mongostore.Config{Carry: telemetry.Carry, Logger: slog.Default()})
 //	...
-//	engine, err := flow.New(store, flow.Options{Strict: true, Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
+//	engine, err := flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
 //	...
 //	_, err = telemetry.WatchEngine(engine)
 //

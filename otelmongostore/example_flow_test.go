@@ -14,7 +14,7 @@ import (
 func newEngine(store *mongostore.Store) (*flow.Engine, error) {
 	// Trace each attempt of a step, and trace and measure finished runs.
 	telemetry := otelmongostore.Telemetry{RunSpans: true}
-	return flow.New(store, flow.Options{Strict: true, Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
+	return flow.New(store, flow.Options{Interceptor: telemetry.StepInterceptor, OnFinish: telemetry.FinishRecorder()})
 }
 
 // Carry stores the trace context with a run, and StepInterceptor continues the trace.
@@ -48,7 +48,7 @@ func ExampleTelemetry_WatchLimits() {
 		panic(err)
 	}
 	limits := map[string]flow.Limit{"imports": {Total: flow.Quota{Concurrency: 50}}}
-	engine, err := flow.New(store, flow.Options{Strict: true, Limits: limits})
+	engine, err := flow.New(store, flow.Options{Limits: limits})
 	if err != nil {
 		panic(err)
 	}
@@ -74,7 +74,7 @@ func ExampleTelemetry_WatchEngine() {
 		panic(err)
 	}
 	for _, queue := range []string{"agents", "billing"} {
-		engine, err := flow.New(store, flow.Options{Strict: true, Queue: queue})
+		engine, err := flow.New(store, flow.Options{Queue: queue})
 		if err != nil {
 			panic(err)
 		}
@@ -94,7 +94,7 @@ func ExampleTelemetry_FinishRecorder() {
 	if err != nil {
 		panic(err)
 	}
-	engine, err := flow.New(store, flow.Options{Strict: true, OnFinish: telemetry.FinishRecorder()})
+	engine, err := flow.New(store, flow.Options{OnFinish: telemetry.FinishRecorder()})
 	if err != nil {
 		panic(err)
 	}

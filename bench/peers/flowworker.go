@@ -39,7 +39,7 @@ func runFlowWorker(ctx context.Context, name, uri string) error {
 		}
 		return withRunningDBOS(ctx, uri, notifyInterval, func(jobs.LocalWorkflows) error { return answer() })
 	}
-	return withFlowAt(ctx, name, uri, strictFlow, options.Client(), launchAnd(ctx, func(jobs.Flow) error { return answer() }))
+	return withFlowAt(ctx, name, uri, jobs.FlowSettings{}, options.Client(), launchAnd(ctx, func(jobs.Flow) error { return answer() }))
 }
 
 // withFlowWorkers calls use while n flow workers execute the peer's workflows. m counts their CPU time.

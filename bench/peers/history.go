@@ -60,7 +60,7 @@ func lastChildRow(ctx context.Context, p openPeer, m *meter) error {
 
 // lastRequestRow measures one request, after m.jobs others. One process asks and answers, so that no poll counts.
 func lastRequestRow(ctx context.Context, p openPeer, m *meter) error {
-	return withFlow(ctx, p.peer, strictFlow, options.Client(), func(f jobs.Flow) error {
+	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
 		ask, err := f.StartAnswering(ctx, 0)
 		began := time.Now()
 		if err == nil {

@@ -30,7 +30,7 @@ func limitedRow(sleep, dbosPoll time.Duration) workloadFunc {
 		}
 		steps := newStepWatcher(m.jobs, sleep)
 		if p.name != dbosName {
-			settings := jobs.FlowSettings{IsStrict: true, LimitedStep: steps.step}
+			settings := jobs.FlowSettings{LimitedStep: steps.step}
 			return withFlowAt(ctx, p.name, uri, settings, options.Client(), func(f jobs.Flow) error { return measureLimited(ctx, f, steps, m) })
 		}
 		q, err := openLimitedDBOS(ctx, uri, steps.step, dbosPoll)

@@ -11,8 +11,6 @@ import (
 
 // In these rows, the benchmark's process only starts runs and waits for them, as a web server does. Flow workers execute them.
 
-var strictFlow = jobs.FlowSettings{IsStrict: true}
-
 // slowStepTime exceeds the half second after which an activation stores its replies in any case.
 const slowStepTime = 700 * time.Millisecond
 
@@ -33,7 +31,7 @@ func withRemoteFlow(ctx context.Context, p peer, workers int, m *meter, use func
 	if err != nil {
 		return err
 	}
-	return withFlowAt(ctx, p.name, uri, strictFlow, options.Client(), func(f jobs.Flow) error {
+	return withFlowAt(ctx, p.name, uri, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
 		return withFlowWorkers(ctx, workers, p.name, uri, m, func() error { return use(f) })
 	})
 }

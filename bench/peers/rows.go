@@ -77,7 +77,9 @@ func noopGroups() []rowGroup {
 	return []rowGroup{
 		rawWriteGroup(300, latencyJobs),
 		defaultGroup(),
-		{defaultSelector, nil, slices.Concat(concurrentFlowRows(), loneFlowRows(100, 21), fewCallerRows(), limitedRows(), remoteRows())},
+		{defaultSelector, nil, slices.Concat(
+			concurrentFlowRows(), loneFlowRows(100, 21), fewCallerRows(), wakeRows(), limitedRows(), remoteRows(),
+		)},
 		equalGroup(4, 2_000, 200),
 		equalGroup(100, 5_000, 500),
 		tunedGroup(),
@@ -158,6 +160,13 @@ func loneFlowRows(runs, signals int) []rowSpec {
 // fewCallerRows have too few callers for large batches.
 func fewCallerRows() []rowSpec {
 	return []rowSpec{{name: "flow/four", run: workflowRow(4, jobs.FlowSettings{}), jobs: jobCounts{400, 400, 0, 400}}}
+}
+
+func wakeRows() []rowSpec {
+	return []rowSpec{
+		{name: "flow/wake/5", run: wakeRow(5), jobs: bothRevisions(1_000)},
+		{name: "flow/wake/100", run: wakeRow(100), jobs: bothRevisions(200)},
+	}
 }
 
 // flowRows returns a row of ordinary steps and one of pipelined steps. DBOS has no pipelining, so both rows

@@ -106,16 +106,36 @@ func signalLatency(ctx context.Context, p openPeer, m *meter) error {
 	})
 }
 
+// wakeRow returns a workload in which each caller signals one run after another, and waits for its result. The runs are suspended after
+// the given number of steps.
+func wakeRow(steps int) workloadFunc {
+	return func(ctx context.Context, p openPeer, m *meter) error {
+		return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
+			next, err := startSuspendedRuns(ctx, m.jobs, func(ctx context.Context) (jobs.Call, error) { return f.StartWaitingAfter(ctx, steps) })
+			if err != nil {
+				return err
+			}
+			return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.jobs, next) })
+		})
+	}
+}
+
 // measureSuspendedRuns starts a run for each job, and then measures the latency of one call on each.
 func measureSuspendedRuns(ctx context.Context, m *meter, start func(context.Context) (jobs.Call, error)) error {
-	calls := make(chan jobs.Call, m.jobs)
-	err := jobs.RunConcurrently(ctx, m.jobs, func(ctx context.Context) error {
+	next, err := startSuspendedRuns(ctx, m.jobs, start)
+	if err != nil {
+		return err
+	}
+	return m.measureLatency(ctx, claimPause, next, now)
+}
+
+// startSuspendedRuns starts n runs. Each call of next makes the call that start has returned for another of them.
+func startSuspendedRuns(ctx context.Context, n int, start func(context.Context) (jobs.Call, error)) (next jobs.Call, err error) {
+	calls := make(chan jobs.Call, n)
+	err = jobs.RunConcurrently(ctx, n, func(ctx context.Context) error {
 		call, err := start(ctx)
 		calls <- call
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	return m.measureLatency(ctx, claimPause, func(ctx context.Context) error { return (<-calls)(ctx) }, now)
+	return func(ctx context.Context) error { return (<-calls)(ctx) }, err
 }

@@ -124,7 +124,7 @@ func (a *app) globalFlagSet(name string) *flag.FlagSet {
 // used with -outbox. Flags that work either way are not listed.
 var isOutboxOnlyFlag = map[string]bool{
 	"execution": false, "definition": false, "parent": false, "begins": false, "label": false, "keep-while-parent-runs": false,
-	"paused": false, "finished": false, "unreached-payments": false, "restored": false, "period": false, "key-of": false,
+	"paused": false, "finished": false, "restored": false, "period": false, "key-of": false,
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 

@@ -22,8 +22,8 @@ var backdateCmd = subcommand{
 	changesData:  true,
 	impliesFlow:  true,
 	summary:      "make a paused run's unread signals count as sent earlier",
-	help: `  A wait ignores a signal that was sent after its deadline. If a restore has
-  lost a signal, send it again, and pass the time at which it was first sent.
+	help: `  A wait ignores a signal that was sent after its deadline or a cancellation.
+  If a signal was lost or wrong, send it again, and pass the first one's time.
   Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
 `,
 }
@@ -41,7 +41,8 @@ func backdateCommand(*flag.FlagSet) commandFunc {
 				if err := cmp.Or(checkUnfinished(ctx, x, run), a.checkBackdate(run, name, at)); err != nil {
 					return err
 				}
-				a.warnOfCancellation(decodeState(run), name)
+				a.warnOfCancellation(decodeState(run), name, at)
+				a.noteUnreadableSignal(run, name)
 				a.warnOfExpiredAncestors(ctx, run)
 				return nil
 			},

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -14,9 +13,9 @@ import (
 var shipmentWaits = []string{"WaitForSignal", "Select", "SelectUntil"}
 
 // newShipmentWaits returns a shop and a workflow that charges, and then awaits "shipped" with the function that its input names.
-func newShipmentWaits(t *testing.T, isStrict bool) (*bankShop, *flow.Workflow[string, any]) {
+func newShipmentWaits(t *testing.T) (*bankShop, *flow.Workflow[string, any]) {
 	t.Helper()
-	s := newFixture(t, mongotest.Standalone(t)).withBankShop(t, new(fakeBank), flow.Options{Strict: isStrict})
+	s := newFixture(t, mongotest.Standalone(t)).withBankShop(t, new(fakeBank), flow.Options{})
 	deadline := s.clock.Now().Add(shippingTimeout)
 	return s, flow.Register(s.orders, "shipment", func(c *flow.Context, wait string) (any, error) {
 		_, err := s.charge.Do(c, "charge", c.RunID())
@@ -50,37 +49,35 @@ func (s *bankShop) backdateLine(id string, d time.Duration) string {
 func TestBackdatedSignalEndsAnExpiredWait(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
-	for _, isStrict := range []bool{false, true} {
-		for _, wait := range shipmentWaits {
-			t.Run(fmt.Sprint(wait, "/strict=", isStrict), func(t *testing.T) {
-				t.Parallel()
-				s, w := newShipmentWaits(t, isStrict)
-				for _, id := range []string{"late", "backdated", "repeated"} {
-					s.startWait(t, w, id, wait)
-				}
-				s.requireRun(t, "after-restore -pause -yes", exitOK, "expired: ")
-				s.requireRun(t, "signal repeated shipped 7 -yes", exitOK) // as the sender would
-				for _, id := range []string{"late", "backdated", "repeated"} {
-					s.requireRun(t, "signal "+id+" shipped 7 -yes", exitOK)
-				}
-				for _, id := range []string{"backdated", "repeated"} {
-					s.requireRun(t, s.backdateLine(id, shippingTimeout-time.Second)+" -yes", exitOK, "1 of 1 run")
-				}
-				s.requireRun(t, "after-restore -resume -yes", exitOK)
-				s.catchUp(t)
+	for _, wait := range shipmentWaits {
+		t.Run(wait, func(t *testing.T) {
+			t.Parallel()
+			s, w := newShipmentWaits(t)
+			for _, id := range []string{"late", "backdated", "repeated"} {
+				s.startWait(t, w, id, wait)
+			}
+			s.requireRun(t, "after-restore -pause -yes", exitOK, "expired: ")
+			s.requireRun(t, "signal repeated shipped 7 -yes", exitOK) // as the sender would
+			for _, id := range []string{"late", "backdated", "repeated"} {
+				s.requireRun(t, "signal "+id+" shipped 7 -yes", exitOK)
+			}
+			for _, id := range []string{"backdated", "repeated"} {
+				s.requireRun(t, s.backdateLine(id, shippingTimeout-time.Second)+" -yes", exitOK, "1 of 1 run")
+			}
+			s.requireRun(t, "after-restore -resume -yes", exitOK)
+			s.catchUp(t)
 
-				_, err := w.Handle("late").Result(t.Context())
-				require.ErrorContains(t, err, flow.ErrTimeout.Error())
-				s.bank.onlyKeyOf(t, "refund late")
-				for _, id := range []string{"backdated", "repeated"} {
-					require.Equal(t, "DONE", s.summaryOf(t, id).Status, id)
-					payload, err := w.Handle(id).Result(t.Context())
-					require.NoError(t, err)
-					require.EqualValues(t, 7, payload)
-					require.Empty(t, s.bank.keysOf("refund "+id))
-				}
-			})
-		}
+			_, err := w.Handle("late").Result(t.Context())
+			require.ErrorContains(t, err, flow.ErrTimeout.Error())
+			s.bank.onlyKeyOf(t, "refund late")
+			for _, id := range []string{"backdated", "repeated"} {
+				require.Equal(t, "DONE", s.summaryOf(t, id).Status, id)
+				payload, err := w.Handle(id).Result(t.Context())
+				require.NoError(t, err)
+				require.EqualValues(t, 7, payload)
+				require.Empty(t, s.bank.keysOf("refund "+id))
+			}
+		})
 	}
 }
 
@@ -88,35 +85,33 @@ func TestBackdatedSignalEndsAnExpiredWait(t *testing.T) {
 func TestBackdateDoesNotLiftTheTimeoutOfTheRun(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
-	for _, isStrict := range []bool{false, true} {
-		s, w := newShipmentWaits(t, isStrict)
-		_, err := s.order.Start(t.Context(), "order", purchase{}, flow.StartOptions{Timeout: time.Hour})
-		require.NoError(t, err)
-		for _, wait := range shipmentWaits {
-			s.startWait(t, w, wait, wait, flow.StartOptions{Timeout: time.Hour})
-		}
-		s.requireRun(t, "after-restore -pause -yes", exitOK, "expired: deadline, signal shipped#1\n", "expired: deadline, select news\n")
-		for _, id := range append([]string{"order"}, shipmentWaits...) {
-			s.requireRun(t, "signal "+id+" shipped -yes", exitOK)
-			s.requireRun(t, s.backdateLine(id, time.Minute)+" -yes", exitOK, "own timeout has passed")
-		}
-		s.requireRun(t, "after-restore -resume", exitDryRun, "expired: deadline")
-		s.requireRun(t, "after-restore -resume -yes", exitOK)
-		s.catchUp(t)
-		for _, id := range shipmentWaits { // these return without another step
-			require.Equal(t, "DONE", s.summaryOf(t, id).Status, id)
-			require.Empty(t, s.bank.keysOf("refund "+id))
-		}
-		require.Equal(t, "CANCELLED", s.summaryOf(t, "order").Status)
-		require.Empty(t, s.bank.keysOf("mail order"))
-		s.bank.onlyKeyOf(t, "refund order")
+	s, w := newShipmentWaits(t)
+	_, err := s.order.Start(t.Context(), "order", purchase{}, flow.StartOptions{Timeout: time.Hour})
+	require.NoError(t, err)
+	for _, wait := range shipmentWaits {
+		s.startWait(t, w, wait, wait, flow.StartOptions{Timeout: time.Hour})
 	}
+	s.requireRun(t, "after-restore -pause -yes", exitOK, "expired: deadline, signal shipped#1\n", "expired: deadline, select news\n")
+	for _, id := range append([]string{"order"}, shipmentWaits...) {
+		s.requireRun(t, "signal "+id+" shipped -yes", exitOK)
+		s.requireRun(t, s.backdateLine(id, time.Minute)+" -yes", exitOK, "own timeout has passed")
+	}
+	s.requireRun(t, "after-restore -resume", exitDryRun, "expired: deadline")
+	s.requireRun(t, "after-restore -resume -yes", exitOK)
+	s.catchUp(t)
+	for _, id := range shipmentWaits { // these return without another step
+		require.Equal(t, "DONE", s.summaryOf(t, id).Status, id)
+		require.Empty(t, s.bank.keysOf("refund "+id))
+	}
+	require.Equal(t, "CANCELLED", s.summaryOf(t, "order").Status)
+	require.Empty(t, s.bank.keysOf("mail order"))
+	s.bank.onlyKeyOf(t, "refund order")
 }
 
 func TestBackdateRefusesAChangeThatWouldNotHelp(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
-	s, w := newShipmentWaits(t, false)
+	s, w := newShipmentWaits(t)
 	for _, id := range shipmentWaits {
 		s.startWait(t, w, id, id)
 	}
@@ -165,7 +160,7 @@ func TestBackdateCanBeRepeated(t *testing.T) {
 func TestWaitWithABackdatedSignalIsNotListedAsExpired(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
-	s, w := newShipmentWaits(t, false)
+	s, w := newShipmentWaits(t)
 	for _, id := range shipmentWaits {
 		s.startWait(t, w, id, id)
 	}

@@ -16,13 +16,21 @@ import (
 
 const seeRestoredRuns = "see docs/backups.md#comparing-restored-runs-with-your-services"
 
-// warnOfCancellation warns if the run may undo its actions despite a backdated signal with this name.
-func (a *app) warnOfCancellation(run *runformat.State, name string) {
-	first := run.CurrentCancellation().FirstLaterSignal
-	isUndelivered := first > 0 && run.CancelReceipt.ValidIn != run.Generation
-	if isUndelivered && slices.ContainsFunc(run.Signals, func(s runformat.Signal) bool { return s.Name == name && s.Number >= first }) {
-		a.logf("the run was cancelled before the signal was stored; a strict run reads it only if it guards that signal and TIME is before %s, "+
-			"and is then cancelled at its next call", formatTime(run.CurrentCancellation().At))
+// hasUndeliveredCancellation reports whether the run's next wait ignores the signals that have followed its cancellation.
+func hasUndeliveredCancellation(run *runformat.State) bool {
+	return run.CurrentCancellation().FirstLaterSignal > 0 && run.CancelReceipt.ValidIn != run.Generation
+}
+
+// warnOfCancellation warns if the run may undo its actions although its signals with this name are backdated to at.
+func (a *app) warnOfCancellation(run *runformat.State, name string, at time.Time) {
+	cancellation := run.CurrentCancellation()
+	isStoredLater := func(s runformat.Signal) bool { return s.Name == name && s.Number >= cancellation.FirstLaterSignal }
+	switch {
+	case !hasUndeliveredCancellation(run) || !slices.ContainsFunc(run.Signals, isStoredLater):
+	case at.Before(cancellation.At):
+		a.logf("the run was cancelled before the signal was stored, so it reads the signal, and is then cancelled at its next call")
+	default:
+		a.logf("the run was cancelled at %s, so its wait ignores the signal unless you pass an earlier TIME", formatTime(cancellation.At))
 	}
 	if deadline := wait.EarlierDeadline(run.Deadline, run.Parent.Deadline); !deadline.IsZero() && !deadline.After(a.now()) {
 		a.logf("the run's own timeout has passed, so it is cancelled after the signal, and may undo its actions; " + seeRestoredRuns)
@@ -74,7 +82,7 @@ func (a *app) warnOfExpiredParent(ctx context.Context, child *mongostore.Inspect
 	if state.TimedOut || slices.Contains(expiredWaits(d.Pending, state, a.now()), runformat.DeadlineCall) {
 		expired = append(expired, runformat.DeadlineCall)
 	}
-	if decodeState(child).Parent.Attached { // only a child of StartChild is attached, and a Select can wait only for such a child
+	if decodeState(child).Parent.Attached { // a Select can wait only for a child of StartChild, which is attached
 		expired = slices.Concat(expired, timedOutSelects(d.Checkpoints[start:]), expiredSelectsOn(child.Summary.ID, d, state, a.now()))
 	}
 	if len(expired) > 0 {
@@ -95,8 +103,8 @@ func timedOutSelects(checkpoints []flow.Checkpoint) (names []string) {
 	return names
 }
 
-// expiredSelectsOn returns the quoted names of the pending Select calls that have expired, and that may wait for the child. Only a strict
-// run records which signals and children a Select waits for. In any other run, every expired Select therefore counts.
+// expiredSelectsOn returns the quoted names of the pending Select calls that have expired, and that may wait for the child. An older run
+// may not record which signals and children a Select waits for, so each of its expired Select calls counts.
 func expiredSelectsOn(childID string, parent *flow.Description, state *runformat.State, now time.Time) (names []string) {
 	for _, name := range expiredWaits(parent.Pending, state, now) {
 		var sources []string

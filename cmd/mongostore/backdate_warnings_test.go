@@ -11,6 +11,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
+const discardHint = "`mongostore discard-signals -flow o shipped`"
+
 func TestSuppliedSignalEndsAHeldWait(t *testing.T) {
 	t.Parallel()
 	for _, wait := range []string{"WaitForSignal", "Select"} {
@@ -19,7 +21,7 @@ func TestSuppliedSignalEndsAHeldWait(t *testing.T) {
 			if wait == "Select" {
 				mongotest.SkipIfShort(t, "is a variant")
 			}
-			s, w := newGuardedShipments(t)
+			s, w := newTypedShipments(t)
 			s.startWait(t, w, "o", wait)
 			require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", "seven", ""))
 			inTime := s.backdateLine("o", time.Minute)
@@ -29,9 +31,10 @@ func TestSuppliedSignalEndsAHeldWait(t *testing.T) {
 			s.requireRun(t, "show -flow o", exitOK, "blocked by an unread signal", "shipped  unread\n    cannot be decoded into int")
 
 			s.requireRun(t, "pause -flow o -yes", exitOK)
-			s.requireRun(t, "signal o shipped 7 -yes", exitOK, "so a new signal is late unless you backdate it")
+			s.requireRun(t, "signal o shipped 7 -yes", exitOK, "so a new signal is late unless you backdate it", discardHint)
 			s.requireRefusal(t, tooLate, exitProblemFound, "pass an earlier TIME")
-			require.NotContains(t, s.requireRun(t, inTime+" -yes", exitOK).err, "docs/runbook.md")
+			require.NotContains(t, s.requireRun(t, inTime+" -yes", exitOK, discardHint).err, "docs/runbook.md")
+			s.requireRun(t, "discard-signals o shipped -yes", exitOK)
 			s.requireRun(t, "resume -flow o -yes", exitOK)
 			s.catchUp(t)
 
@@ -44,11 +47,11 @@ func TestSuppliedSignalEndsAHeldWait(t *testing.T) {
 	}
 }
 
-func TestBackdatedSignalPrecedesTheCancellationOfAGuardedRun(t *testing.T) {
+func TestBackdatedSignalPrecedesTheCancellation(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	const warning = "was cancelled before the signal was stored"
-	s, w := newGuardedShipments(t)
+	s, w := newTypedShipments(t)
 	s.startWait(t, w, "o", "WaitForSignal")
 	require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", "seven", ""))
 	s.clock.Advance(time.Minute)
@@ -57,8 +60,10 @@ func TestBackdatedSignalPrecedesTheCancellationOfAGuardedRun(t *testing.T) {
 
 	s.requireRun(t, "pause -flow o -yes", exitOK)
 	require.NotContains(t, s.requireRun(t, s.backdateLine("o", 0), exitDryRun).err, warning)
-	s.requireRun(t, "signal o shipped 7 -yes", exitOK)
+	s.requireRun(t, "signal o shipped 7 -yes", exitOK, "was cancelled at ", "late unless you backdate it")
+	s.requireRun(t, s.backdateLine("o", 0), exitDryRun, "ignores the signal unless you pass an earlier TIME")
 	s.requireRun(t, s.backdateLine("o", -time.Second)+" -yes", exitOK, warning)
+	s.requireRun(t, "discard-signals o shipped -yes", exitOK)
 	s.requireRun(t, "resume -flow o -yes", exitOK)
 	s.catchUp(t)
 	require.Equal(t, "DONE", s.summaryOf(t, "o").Status)
@@ -67,7 +72,6 @@ func TestBackdatedSignalPrecedesTheCancellationOfAGuardedRun(t *testing.T) {
 
 // ancestry describes the run "top" in the queue "billing". Its child "middle" runs the shipment "o", and both are in the default queue.
 type ancestry struct {
-	isStrict        bool
 	selectTimeout   time.Duration // of the Select of "top"
 	selectsOnSignal bool          // instead of on "middle"
 	runTimeout      time.Duration // of "top"
@@ -75,7 +79,7 @@ type ancestry struct {
 
 func (a ancestry) start(t *testing.T) *bankShop {
 	t.Helper()
-	s, shipment := newShipmentWaits(t, a.isStrict)
+	s, shipment := newShipmentWaits(t)
 	middle := flow.Register(s.orders, "middle", func(c *flow.Context, _ int) (any, error) {
 		return flow.RunChild(c, shipment, "o", "WaitForSignal")
 	})
@@ -109,13 +113,12 @@ func TestBackdateWarnsOfAnExpiredAncestor(t *testing.T) {
 		elapsed time.Duration // for the engines; the command's clock is three hours later
 		want    string
 	}{
-		"pending Select":        {ancestry{selectTimeout: time.Hour}, 0, "'select delivery'"},
-		"strict pending Select": {ancestry{selectTimeout: time.Hour, isStrict: true}, 0, "'select delivery'"},
-		"timed-out Select":      {ancestry{selectTimeout: time.Minute}, time.Minute, "'select delivery'"},
-		"pending deadline":      {ancestry{runTimeout: time.Hour}, 0, "deadline"},
-		"enforced deadline":     {ancestry{runTimeout: time.Minute}, time.Minute, "deadline"},
-		"nothing has expired":   {ancestry{selectTimeout: day, runTimeout: day}, 0, ""},
-		"Select on a signal":    {ancestry{selectTimeout: time.Hour, selectsOnSignal: true, isStrict: true}, 0, ""},
+		"pending Select":      {ancestry{selectTimeout: time.Hour}, 0, "'select delivery'"},
+		"timed-out Select":    {ancestry{selectTimeout: time.Minute}, time.Minute, "'select delivery'"},
+		"pending deadline":    {ancestry{runTimeout: time.Hour}, 0, "deadline"},
+		"enforced deadline":   {ancestry{runTimeout: time.Minute}, time.Minute, "deadline"},
+		"nothing has expired": {ancestry{selectTimeout: day, runTimeout: day}, 0, ""},
+		"Select on a signal":  {ancestry{selectTimeout: time.Hour, selectsOnSignal: true}, 0, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

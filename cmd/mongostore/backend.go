@@ -76,7 +76,7 @@ type pendingOrDeadEntry struct {
 	position   int64 // the sort key for delivery order: the sequence number, or a timer's fire time
 
 	runCondition runquery.Condition // set only for a run
-	difference   causes.Difference  // how the deployed workflow code differs from the stored run; set only for a blocked strict run
+	difference   causes.Difference  // set only for a blocked run whose error names a remedy
 }
 
 // sortInDeliveryOrder puts the entries of each execution, and the deliveries of each key, in the order in which they are delivered. A relay

@@ -42,7 +42,7 @@ type errorCauseCount struct {
 	Count   int       `json:"count"`
 	Last    time.Time `json:"last,omitzero"`     // when the most recent of these entries started failing or was dead-lettered; zero for outbox dead letters
 	Example string    `json:"example,omitempty"` // one of the texts, if they differ
-	Remedy  string    `json:"remedy,omitempty"`  // set only for blocked runs with a causes.Difference; taken from the first run
+	Remedy  string    `json:"remedy,omitempty"`  // the lines of causes.Difference.Advice of the first run; set only for blocked runs
 }
 
 // causeCounts holds a count for each cause. The key is the error text with * for the details that vary; see causes.Group.
@@ -86,7 +86,7 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 			return err
 		}
 		if d := e.difference; d.Group != "" {
-			counts.addToGroup(d.Group, d.Text, d.Remedy, failedAt(e))
+			counts.addToGroup(d.Group, d.Text, strings.Join(d.Advice(), "\n"), failedAt(e))
 		} else {
 			counts.add(e.Error, failedAt(e))
 		}
@@ -101,11 +101,13 @@ func (a *app) printCauseCounts(limit int, emptyMessage string, entries iter.Seq2
 		a.printf("%7s  %*s  %s\n", "COUNT", width, "LAST", "CAUSE")
 	}
 	return printItems(a, limit, emptyMessage, withoutErrors(counts.sorted()), func(c *errorCauseCount) {
-		a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 11+width))
-		indent := strings.Repeat(" ", 11+width)
-		if c.Remedy != "" {
-			a.printf("%s-> %s\n", indent, wrapText(escapeLine(c.Remedy), indent+"   "))
+		if c.Remedy == "" {
+			a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), a.fitToTerminalWidth(c.Cause, 11+width))
+			return
 		}
+		a.printf("%7d  %*s  %s\n", c.Count, width, a.formatAge(c.Last), escapeLine(c.Cause)) // its end names the call or the signal
+		indent := strings.Repeat(" ", 11+width)
+		a.printf("%s-> %s\n", indent, wrapLines(c.Remedy, indent+"   "))
 	})
 }
 

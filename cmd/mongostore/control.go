@@ -123,13 +123,13 @@ var signalCmd = subcommand{
 	help: `  JSON is the payload, by default null. Put -- before a negative number.
   With - as RUN, it signals each run on standard input, one ID per line.
   With - as JSON instead, it reads the payload from standard input.
-  A wait passes over a payload that does not fit its type; see show.
+  A payload that does not fit its type blocks the run; see discard-signals.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,
 }
 
 func signalCommand(flags *flag.FlagSet) commandFunc {
-	key := flags.String("key", "", "ignore the signal if the run has had one with this `KEY`")
+	key := flags.String("key", "", "ignore the signal if the run has had one with this NAME and `KEY`")
 	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
 		ids := args[:1]
@@ -157,23 +157,27 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 		effectDescription: "get the signal " + shellQuoteID(name),
 		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 			id := run.Summary.ID
-			if key != "" {
-				switch isRepeat, err := x.IsProcessed(ctx, id, key); {
-				case err != nil:
-					return err
-				case isRepeat: // not an error even if the run has finished since, so that a script can repeat the command
-					return needsNoChange(a.nameItem(id)+" has already had a signal with the key "+shellQuoteID(key), "")
-				}
+			isRepeat, err := x.runQueries().HasHadSignal(ctx, id, name, key)
+			switch {
+			case err != nil:
+				return err
+			case isRepeat: // not an error even if the run has finished since, so that a script can repeat the command
+				return needsNoChange(a.nameItem(id)+" has already had a signal with the key "+shellQuoteID(key), "")
 			}
 			if err := a.checkNamesOfSignal(run, name, key); err != nil {
 				return err
 			}
+			err = cmp.Or(checkUnfinished(ctx, x, run), a.checkNotUndoing(run))
+			if err != nil {
+				return err
+			}
 			a.noteOtherAwaitedSignals(run, name)
 			a.noteLateSignal(run, name)
+			a.noteUnreadableSignal(run, name)
 			if runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath) {
 				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
 			}
-			return checkUnfinished(ctx, x, run)
+			return nil
 		},
 		perform: func(ctx context.Context, e *flow.Engine, id string) error {
 			err := e.Signal(ctx, id, name, payload, key)
@@ -184,6 +188,16 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 			return err
 		},
 	}
+}
+
+// checkNotUndoing returns a skipError for a run that will never read another signal. A signal of SignalWithStart may make the run start
+// over, so Engine.Signal decides for a run that has one.
+func (a *app) checkNotUndoing(run *mongostore.Inspection) error {
+	state := decodeState(run)
+	if state.IsUndoing() && !slices.ContainsFunc(state.Signals, func(s runformat.Signal) bool { return s.Starts }) {
+		return cannotChange(a.nameItem(run.Summary.ID)+" is undoing its actions, so it reads no more signals", "")
+	}
+	return nil
 }
 
 // checkNamesOfSignal rejects a signal name or a key that looks like a typing mistake; see checkNewName. A name that the run is waiting for
@@ -207,23 +221,36 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 	}
 	if runformat.IsSuspended(run.Summary.Status) && len(awaited) > 0 && !slices.Contains(awaited, shellQuoteID(name)) {
 		slices.Sort(awaited)
-		a.logf("%s is waiting for the signal %s, not for %s", a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
+		a.logf("%s is waiting for the signal %s, not for %s; a name that the workflow does not expect can block the run",
+			a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
 	}
 }
 
-// noteLateSignal prints a note if the run's wait for this signal is past its deadline, but an unread signal keeps the wait from timing out
-// (see flow.Context.GuardSignals). Such a run still seems to be waiting, but the wait ignores a signal that is sent now.
+// noteLateSignal prints a note if an unread signal holds a wait of a run that is cancelled, or holds the wait for this signal past its
+// deadline. Such a run still seems to be waiting, but the wait ignores a signal that is sent now.
 func (a *app) noteLateSignal(run *mongostore.Inspection, name string) {
+	const consequence = "so a new signal is late unless you backdate it; see docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
 	state := decodeState(run)
 	if !state.HasHeldWait() {
 		return
 	}
+	if hasUndeliveredCancellation(state) {
+		a.logf("%s was cancelled at %s, "+consequence, a.nameItem(run.Summary.ID), formatTime(state.CurrentCancellation().At))
+	}
 	for _, call := range state.Calls {
 		if deadline := signalDeadline(state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !deadline.After(a.now()) {
-			a.logf("the wait of %s expired at %s, so a new signal is late unless you backdate it; "+
-				"see docs/runbook.md#a-run-is-blocked-by-an-unread-signal", a.nameItem(run.Summary.ID), formatTime(deadline))
+			a.logf("the wait of %s expired at %s, "+consequence, a.nameItem(run.Summary.ID), formatTime(deadline))
 			return
 		}
+	}
+}
+
+// noteUnreadableSignal prints a note if an unreadable signal with this name hides the later ones.
+func (a *app) noteUnreadableSignal(run *mongostore.Inspection, name string) {
+	state := decodeState(run)
+	if runquery.GroupSignals(state, state.Signals).Find(name).Unreadable > 0 {
+		a.logf("%s reads no later signal %s until you drop the unreadable one, as the last step, with %s",
+			a.nameItem(run.Summary.ID), shellQuoteID(name), a.suggest("discard-signals", run.Summary.ID, name))
 	}
 }
 
@@ -254,7 +281,7 @@ var cancelCmd = subcommand{
 	changesData:  true,
 	impliesFlow:  true,
 	summary:      "ask workflow runs to stop, which lets them undo their effects",
-	help: `  Children from StartChild are cancelled too, but not those from RunChild.
+	help: `  Attached children, such as those from StartChild, are cancelled too.
   A running step is interrupted only if it is Interruptible.
 `,
 }
@@ -345,7 +372,7 @@ func checkStoppable(ctx context.Context, x *executionBackend, run *mongostore.In
 	}
 	if err == nil && len(runformat.Parse(run.Data).ChildQueues) > 0 {
 		name := x.app.nameItem(run.Summary.ID)
-		x.app.logf("stopping %s also cancels its unfinished children from StartChild, which may undo their effects", name)
+		x.app.logf("stopping %s also cancels its attached children, such as those from StartChild, which may undo their effects", name)
 	}
 	return err
 }
@@ -359,8 +386,9 @@ var terminateCmd = subcommand{
 	changesData:  true,
 	impliesFlow:  true,
 	summary:      "make workflow runs fail at once, without undoing their effects",
-	help: `  Children from StartChild are cancelled, and may undo their effects. Those from
-  RunChild continue. A running step is interrupted only if it is Interruptible.
+	help: `  Attached children, such as those from StartChild, are cancelled, and may undo
+  their effects.
+  A running step is interrupted only if it is Interruptible.
 `,
 }
 

@@ -101,13 +101,11 @@ func TestCancelAndShowNameTheCallThatReceivedTheCancellation(t *testing.T) {
 	require.NotContains(t, s.requireRun(t, "cancel r -yes", exitOK).err, "terminate")
 	require.NotContains(t, s.requireRun(t, "show -flow r", exitOK).out, "received")
 
-	const received, ended = `"sleep ignored" has received the cancellation`, `"sleep ignored" received an earlier cancellation`
-	for _, want := range []string{received, ended, ended, ended} {
-		s.drain(t)
-		s.requireRun(t, "show -flow r", exitOK, want, "mongostore terminate")
-		s.requireRun(t, "cancel r", exitDryRun, want, "mongostore terminate")
-		s.clock.Advance(time.Hour)
-	}
-	s.requireRun(t, "terminate r -yes", exitOK)
-	require.NotContains(t, s.requireRun(t, "show -flow r", exitOK).out, "received")
+	const received = `"sleep ignored" has received the cancellation`
+	s.drain(t)
+	s.requireRun(t, "show -flow r", exitOK, received, "mongostore terminate")
+	s.requireRun(t, "cancel r", exitDryRun, received, "mongostore terminate")
+	s.clock.Advance(time.Hour)
+	s.drain(t)
+	require.NotContains(t, s.requireRun(t, "show -flow r", exitOK, "CANCELLED").out, "received")
 }

@@ -7,19 +7,19 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// newGuardedShipments returns a strict shop, and a guarded workflow that charges and then returns the number in the signal "shipped".
-func newGuardedShipments(t *testing.T) (*bankShop, *flow.Workflow[string, any]) {
+// newTypedShipments returns a shop, and a workflow that charges and then returns the number in the signal "shipped".
+func newTypedShipments(t *testing.T) (*bankShop, *flow.Workflow[string, any]) {
 	t.Helper()
-	s := newFixture(t, mongotest.Standalone(t)).withBankShop(t, new(fakeBank), flow.Options{Strict: true})
+	s := newFixture(t, mongotest.Standalone(t)).withBankShop(t, new(fakeBank), flow.Options{})
 	s.now = s.clock.Now
 	return s, flow.Register(s.orders, "shipment", func(c *flow.Context, wait string) (any, error) {
-		c.GuardSignals()
 		_, err := s.charge.Do(c, "charge", c.RunID())
 		if err == nil && wait == "Select" {
 			_, err = flow.Select(c, "news", shippingTimeout, flow.OnSignal[int]("shipped"))
@@ -33,7 +33,7 @@ func newGuardedShipments(t *testing.T) (*bankShop, *flow.Workflow[string, any]) 
 
 func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	t.Parallel()
-	s, w := newGuardedShipments(t)
+	s, w := newTypedShipments(t)
 	s.startWait(t, w, "o", "WaitForSignal")
 	require.NoError(t, s.orders.Signal(t.Context(), "o", "shippd", 7, ""))
 	s.clock.Advance(shippingTimeout)
@@ -43,7 +43,7 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	require.Contains(t, shown.out, " ago, at "+formatTime(s.clock.Now()), "backdate needs a time before the deadline")
 
 	s.requireRun(t, "discard-signals o shippd", exitDryRun,
-		"would lose 1 unread signal shippd", "times out or is cancelled", "undo its actions")
+		"would lose 1 unread signal shippd", "time out or be cancelled", "undo its actions")
 	s.requireRun(t, "discard-signals o shippd -yes", exitOK, "discard-signals: 1 of 1 run\n")
 	s.catchUp(t)
 
@@ -52,6 +52,68 @@ func TestDiscardedSignalLetsAHeldWaitTimeOut(t *testing.T) {
 	s.bank.onlyKeyOf(t, "refund o")
 	shown = s.requireRun(t, "show -flow o", exitOK, "latest discarded signals\nshippd  dropped\n")
 	require.NotContains(t, shown.out, "decode")
+}
+
+func TestDiscardSignalsKeepsACorrectedSignal(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s, w := newTypedShipments(t)
+	s.startWait(t, w, "o", "WaitForSignal")
+	for _, payload := range []any{"seven", true} {
+		require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", payload, ""))
+	}
+	s.runFor(t, 0)
+	s.requireRun(t, "discard-signals o shipped", exitDryRun, "would lose 2 unreadable signals shipped; unless")
+	s.requireRun(t, "signal o shipped 7", exitDryRun, discardHint)
+	require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", 7, "")) // by the shop's clock, so that it is timely
+	s.runFor(t, 0)
+
+	s.requireRun(t, "discard-signals o shipped", exitDryRun,
+		"would lose 2 unreadable signals shipped, and keep 1 other with that name, such as a corrected one")
+	s.requireRun(t, "discard-signals o shipped -yes", exitOK)
+	s.catchUp(t)
+
+	require.Equal(t, "DONE", s.summaryOf(t, "o").Status)
+	require.Empty(t, s.bank.keysOf("refund o"))
+}
+
+func TestDiscardWithAnUnknownOutcomeAdvisesACheck(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s, w := newTypedShipments(t)
+	s.startWait(t, w, "o", "WaitForSignal")
+	require.NoError(t, s.orders.Signal(t.Context(), "o", "shipped", "seven", ""))
+	s.runFor(t, 0)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	proxy := mongotest.NewProxy(t, mongotest.Standalone(t).Addr(t))
+	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
+		if m.Command == "update" {
+			cancel()
+			return mongotest.Cut
+		}
+		return mongotest.Pass
+	})
+	s.uri = proxy.URI()
+	r := s.runWithContext(t, ctx, nil, "discard-signals", "o", "shipped", "-yes")
+	require.Equal(t, exitServerError, r.code, r.err)
+	require.Contains(t, r.err, "check with `mongostore show -flow o`")
+}
+
+func TestSignalKeyBelongsToItsName(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newFlowFixture(t, mongostore.Config{}, "")
+	s.start(t, "r")
+	require.NoError(t, s.engine.Signal(t.Context(), "r", "paid", nil, "k"))
+	s.requireRun(t, "signal r paid -key k -yes", exitOK, "has already had a signal with the key k")
+	s.requireRun(t, "signal r shipped -key k -yes", exitOK, "1 of 1 run")
+
+	// An older run has stored a key without the signal's name.
+	_, err := s.coll("flow_executions").UpdateByID(t.Context(), "r", bson.M{"$push": bson.M{"processed": "old"}})
+	require.NoError(t, err)
+	s.requireRun(t, "signal r shipped -key old -yes", exitOK, "has already had a signal with the key old")
+	require.Equal(t, 2, s.describe(t, "r").UnreadSignals)
 }
 
 func TestDiscardSignalsDropsOnlyTheNamedSignals(t *testing.T) {

@@ -245,7 +245,7 @@ func (x *checkup) printFindings(level severity, label string) {
 		}
 		x.printf("%s  %s\n", label, wrapText(f.Check+f.queueSuffix()+": "+escapeLine(f.Problem)+".", indent))
 		if f.Fix != "" {
-			x.printf("%s-> %s\n", indent, wrapText(escapeLine(f.Fix)+".", indent+"   "))
+			x.printf("%s-> %s\n", indent, wrapLines(f.Fix+".", indent+"   "))
 		}
 	}
 }

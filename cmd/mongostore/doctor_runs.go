@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
-// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for runs whose stored data does not match
-// the deployed workflow code, for runs that another bug blocks, and for runs whose step keeps failing.
+// reportFailingRuns reports the runs that flow.Stats counts as failing. It adds separate findings for blocked runs whose error names a
+// remedy, for runs that another bug blocks, and for runs whose step keeps failing.
 func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend) error {
 	var blocked, failing failureGroup
 	byDifference := map[string]*failureGroup{}
@@ -41,17 +41,19 @@ func (x *checkup) reportFailingRuns(ctx context.Context, runs *executionBackend)
 	return nil
 }
 
-// reportDifferences reports the runs that are blocked because the deployed workflow code does not match their stored data. The map has one
-// group of runs for each such difference. The five largest groups get a finding each, and one more finding counts the rest.
+// reportDifferences reports the blocked runs whose error names a remedy. The map has one group of runs for each cause. The five largest
+// groups get a finding each, and one more finding counts the rest.
 func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	const maxShown = 5
 	keys := slices.Sorted(maps.Keys(groups))
 	slices.SortStableFunc(keys, func(a, b string) int { return groups[b].count - groups[a].count })
 	for _, key := range keys[:min(len(keys), maxShown)] {
-		x.reportBlockedRuns(groups[key], groups[key].example.Difference().Remedy+" After the fix, run ")
+		g := groups[key]
+		advice := append(g.example.Difference().Advice(), "After a deploy, run "+g.suggestRetry(x.app))
+		x.addFinding(severityBad, pluralize(g.count, "run is", "runs are")+" blocked"+g.describe(x.app), strings.Join(advice, "\n"))
 	}
 	if rest := len(keys) - maxShown; rest > 0 {
-		x.addFinding(severityBad, "and "+pluralize(rest, "more difference from the code blocks", "more differences from the code block")+" runs",
+		x.addFinding(severityBad, "and "+pluralize(rest, "more cause blocks", "more causes block")+" runs",
 			"run `"+x.queueCommand("stuck -causes")+"` to list them")
 	}
 }
@@ -81,7 +83,7 @@ func (g *failureGroup) add(row runquery.Row) {
 		g.example = row
 	}
 	if d := row.Difference(); d.Group != "" {
-		g.causes.addToGroup(d.Group, d.Text, d.Remedy, row.Failure.Since)
+		g.causes.addToGroup(d.Group, d.Text, "", row.Failure.Since)
 	} else {
 		g.causes.add(summarizeError(row.Failure.Error), row.Failure.Since)
 	}

@@ -84,10 +84,6 @@ func TestCommandQueriesUseIndexes(t *testing.T) {
 		{"the limits that runs wait for", func() error { _, err := set.Diagnose(ctx, time.Now(), 0); return err }, 1},
 		{"whether a store is a queue", func() error { _, err := a.holdsRuns(ctx, "flow_executions", false); return err }, 1},
 		{"a run's indexed tickets", func() error { _, err := x.runQueries().RestoreTickets(ctx, nil, "x-4000", false); return err }, 1},
-		{"unreached payments", func() error {
-			_, err := x.runQueries().FilterByUnreachedPayments(ctx, []mongostore.Summary{{ID: "x-0001"}, {ID: "x-5000"}})
-			return err
-		}, 2},
 		{"a run in another queue", func() error { require.True(t, a.queueHasRun(ctx, "", "x-0050")); return nil }, 1},
 		{"an execution among IDs", func() error { _, err := a.findAnyID(ctx, "executions", []string{"absent", "x-5000"}); return err }, 1},
 		{"deliveries that can be purged", func() error { _, err := d.countPurgeable(ctx, before); return err }, 21},

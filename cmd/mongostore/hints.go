@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/execstore/mongostore/internal/base/shellword"
@@ -51,13 +52,13 @@ func (a *app) givenFlag(name, value string) string {
 	return " -" + name + " " + shellQuoteID(value)
 }
 
-// commandFor returns the command line that applies a subcommand to the selected store, with at most one ID.
+// commandFor returns the command line that applies a subcommand to the selected store, with an ID and any further arguments.
 func (a *app) commandFor(subcommand string, ids ...string) string {
 	line := a.storeCommand(subcommand)
+	if slices.ContainsFunc(ids, shellword.NeedsSeparator) || slices.ContainsFunc(ids, isBoolWord) {
+		line += " --"
+	}
 	for _, id := range ids {
-		if shellword.NeedsSeparator(id) || isBoolWord(id) {
-			line += " --"
-		}
 		line += " " + shellQuoteID(id)
 	}
 	return line

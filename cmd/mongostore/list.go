@@ -11,12 +11,11 @@ import (
 )
 
 type listFilter struct {
-	statuses                            []string
-	definitionID, parentID, idPrefix    string
-	labels                              labelFlags
-	handlerName, eventKey, eventType    string
-	paused, finished, unreachedPayments bool
-	restored                            bool
+	statuses                         []string
+	definitionID, parentID, idPrefix string
+	labels                           labelFlags
+	handlerName, eventKey, eventType string
+	paused, finished, restored       bool
 }
 
 // addStatuses adds the statuses in a value of -status, which is a list. A status that contains a comma is written alone, as a JSON string.
@@ -80,7 +79,6 @@ func listCommand(flags *flag.FlagSet) commandFunc {
 	flags.BoolVar(&f.paused, "paused", false, "only paused executions")
 	flags.BoolVar(&f.restored, "restored", false, "only runs that after-restore has paused; implies -flow")
 	flags.BoolVar(&f.finished, "finished", false, "only finished executions, the most recent first")
-	flags.BoolVar(&f.unreachedPayments, "unreached-payments", false, "only runs that returned without reaching a begun payment; implies -flow")
 	flags.StringVar(&f.handlerName, "handler", "", "with -outbox: only deliveries to handler `NAME`")
 	flags.StringVar(&f.eventKey, "key", "", "with -outbox: only events with this `KEY`, in order")
 	flags.StringVar(&f.eventType, "type", "", "with -outbox: only events of this `TYPE`")

@@ -77,8 +77,8 @@ func TestListExaminesEachDocumentAFewTimes(t *testing.T) {
 	const all = listedDocuments
 	for filters, rows := range map[string]int{
 		"-restored": all, "-flow -paused": all, "-restored -status DONE -definition order -parent p -label a=1 -begins r-": all / 2,
-		"-restored -finished": all, "-paused -unreached-payments": 0, "-unreached-payments": 0,
-		"-flow": all, "-flow -finished": all, "-flow -status DONE,FAILED": all, "-flow -definition order": all, "-flow -parent p": all,
+		"-restored -finished": all, "-flow": all, "-flow -finished": all, "-flow -status DONE,FAILED": all,
+		"-flow -definition order": all, "-flow -parent p": all,
 		"-flow -begins r-": all, "-flow -label a=1 -label b=2": all, "-flow -status DONE -definition order -parent p -label a=1": all / 2,
 		"-outbox": all, "-outbox -handler h": all, "-outbox -key k": all, "-outbox -type t": all, "-outbox -key k -status dead": all / 4,
 		"-outbox -status pending": all / 4, "-outbox -status waiting": all / 4, "-outbox -status completed": all / 4,

@@ -81,9 +81,6 @@ func (x *executionBackend) listRows(ctx context.Context, f listFilter) iter.Seq2
 			if err == nil && f.restored {
 				page = slices.DeleteFunc(page, func(s mongostore.Summary) bool { return !s.PausedAfterRestore })
 			}
-			if err == nil && f.unreachedPayments {
-				page, err = x.runQueries().FilterByUnreachedPayments(ctx, page)
-			}
 			if err != nil {
 				yield(nil, err)
 				return

@@ -41,7 +41,7 @@ func (a *app) selectQueue(cmd *subcommand) error {
 	case a.useFlow && a.useOutbox:
 		return usageErrorf("-flow and -queue cannot be used with -outbox")
 	}
-	a.selectStore(a.useFlow || cmd.impliesFlow || a.line.isSet("unreached-payments") || a.line.isSet("restored"))
+	a.selectStore(a.useFlow || cmd.impliesFlow || a.line.isSet("restored"))
 	if a.useFlow && !validQueueName.MatchString(a.queueName) {
 		return usageErrorf("-queue or MONGOSTORE_QUEUE must have only ASCII letters and digits")
 	}

@@ -25,6 +25,8 @@ func TestInspectRuns(t *testing.T) {
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "ok", "retry", "fail", "panic")
 	require.NoError(t, s.engine.Signal(t.Context(), "ok", "other", nil, ""))
+	_, err := s.engine.Drain(t.Context()) // the first signal of a name wakes the run
+	require.NoError(t, err)
 	s.requireRun(t, "list -flow -status WAITING", exitOK, "WAITING  order       ok\n")
 	s.requireRun(t, "stats -flow", exitOK, "2  runs with a failing step", "see mongostore stuck -flow")
 	s.requireRun(t, "stats -flow -json", exitOK, `"retrying":2`)

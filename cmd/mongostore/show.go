@@ -159,7 +159,11 @@ func (d executionDetails) print(a *app) {
 		}
 	}
 	field("why", d.Why)
-	field("status", joinWords([]string{d.Status, d.Outcome}))
+	if d.runDetails != nil && d.Outcome == d.blockWithRemedy { // runDetails.print has it in full
+		field("status", d.Status)
+	} else {
+		field("status", joinWords([]string{d.Status, d.Outcome}))
+	}
 	field("at", d.ActivePath)
 	field("definition", d.Definition)
 	field("parent", d.Parent)

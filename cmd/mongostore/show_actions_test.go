@@ -3,17 +3,13 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
 func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
@@ -43,6 +39,7 @@ func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
 	shown := s.requireRun(t, "show -flow trip", exitOK,
 		"failed actions: boat\n", "undoing actions: flight, hotel\n", "undone actions: car\n", "undo hotel  1 attempt")
 	require.Regexp(t, `undoing its actions before it ends \(FAILED: .*sold out.*\); a step is failing`, shown.out)
+	s.requireRun(t, "signal trip go", exitProblemFound, "is undoing its actions, so it reads no more signals")
 	s.requireRun(t, "show -flow -json trip", exitOK, `"undoing":["flight","hotel"],"undone":["car"]}`)
 	s.requireRun(t, "list -flow -json -status RETRYING", exitOK, `"active_path":"undo hotel"`)
 	s.requireRun(t, "stuck -flow -json", exitOK, `"call":"undo hotel"`, `"failing":true`)
@@ -54,40 +51,4 @@ func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
 	shown = s.requireRun(t, "show -flow trip", exitOK, "FAILED", "undone actions: flight, hotel, car\n")
 	require.NotRegexp(t, "undoing|mongostore resume", shown.out)
 	s.requireRun(t, "resume -flow -yes trip", exitProblemFound, "unless it had open actions")
-}
-
-func TestCommandsFindUnreachedPayments(t *testing.T) {
-	t.Parallel()
-	mongotest.SkipIfShort(t, "sends many commands")
-	s := newFlowFixture(t, mongostore.Config{}, "")
-	require.NoError(t, s.engine.Setup(t.Context()))
-	s.requireRun(t, "list -unreached-payments", exitOK, "no run matches")
-	for _, id := range []string{"hidden-1", "hidden-2", "reached"} {
-		s.isFixed.Store(false)
-		s.startWorkflow(t, id, func(c *flow.Context) error {
-			if !s.isFixed.Load() || id == "reached" {
-				_ = flow.Do(c, `charge "ü"`+unprintable, func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
-			}
-			return flow.Sleep(c, "hold", time.Hour)
-		})
-		s.isFixed.Store(true)
-		s.clock.Advance(time.Hour)
-		s.drain(t)
-	}
-	var firstPage []any
-	for i := range 100 {
-		firstPage = append(firstPage, bson.M{"_id": fmt.Sprint("a-", i), "version": 1, "status": "WAITING", "data": "{}"})
-	}
-	_, err := s.coll("flow_executions").InsertMany(t.Context(), firstPage)
-	require.NoError(t, err)
-
-	for flags, want := range map[string]string{
-		"": "hidden-1 hidden-2", "-finished": "hidden-2 hidden-1", "-definition hidden-2": "hidden-2", "-status WAITING": "",
-	} {
-		require.Equal(t, strings.Fields(want), strings.Fields(s.requireRun(t, "list -ids -unreached-payments "+flags, exitOK).out), flags)
-	}
-	s.requireRun(t, "list -outbox -unreached-payments", exitUsage, "cannot be used with -outbox")
-	s.requireRun(t, "show -flow hidden-1", exitOK, "unreached payments; check whether they need undoing\ncharge")
-	s.requireRun(t, "show -flow -json hidden-1", exitOK, `"unreached_payments":["charge`)
-	require.NotContains(t, s.requireRun(t, "show -flow reached", exitOK).out, "unreached")
 }

@@ -29,7 +29,6 @@ type runDetails struct {
 	Items              []itemRow           `json:"items,omitempty"`
 	Cancellation       string              `json:"cancellation,omitempty"`
 	StepsByActionState map[string][]string `json:"actions,omitempty"`
-	UnreachedPayments  []string            `json:"unreached_payments,omitempty"`
 	PublishedState     json.RawMessage     `json:"published_state,omitempty"`
 	UnansweredRequests []requestRow        `json:"unanswered_requests,omitempty"`
 	CancelledAt        time.Time           `json:"cancelled_at,omitzero"`
@@ -47,6 +46,8 @@ type runDetails struct {
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 
 	signalGroups runquery.SignalGroups
+
+	blockWithRemedy string // the error that blocks the run, if it names a remedy
 }
 
 type attemptRow struct {
@@ -91,7 +92,7 @@ type pendingCall struct {
 func newRunDetails(run *flow.Description) *runDetails {
 	d := &runDetails{
 		Checkpoints: []checkpointRow{}, PendingCalls: []pendingCall{}, UnreadSignals: run.UnreadSignals, StartedAt: run.StartedAt,
-		UnreachedPayments: run.UnreachedPayments, StepsByActionState: map[string][]string{}, KeysByCall: map[string]string{},
+		StepsByActionState: map[string][]string{}, KeysByCall: map[string]string{},
 		Period: run.Period, MissingCheckpoints: run.MissingCheckpoints,
 	}
 	addKey := func(call string) {
@@ -126,6 +127,9 @@ func newRunDetails(run *flow.Description) *runDetails {
 	}
 	for _, call := range run.Pending {
 		d.PendingCalls = append(d.PendingCalls, pendingCall(call))
+		if call.Name == runformat.BlockedCall && causes.ParseDifference(call.Error, "").Remedy != "" {
+			d.blockWithRemedy = call.Error
+		}
 		addKey(call.Name)
 	}
 	for _, signal := range run.RejectedSignals {
@@ -205,9 +209,11 @@ func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 	case len(d.Pending) > 0 && !d.Pending[0].DueAt.After(now):
 		return "due but unclaimed; check that an engine runs this queue"
 	case d.Status == runformat.Retrying && run.HasHeldWait():
-		return "blocked by an unread signal; see docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
+		return "blocked by an unread signal"
 	case d.Status == runformat.Retrying && run.HasStepAwaitingResume():
 		return "blocked by a step that has succeeded without a stored result; see docs/repair.md#a-result-that-cannot-be-stored"
+	case d.Status == runformat.Retrying && d.blockWithRemedy != "":
+		return "blocked"
 	case d.Status == runformat.Retrying && d.ActivePath == runformat.BlockedCall:
 		return "blocked by a bug until a deploy fixes it"
 	case d.Status == runformat.Retrying:
@@ -215,7 +221,7 @@ func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 	case d.Status == runformat.Waiting && d.ActivePath == runformat.StartCall && len(d.Pending) > 0:
 		return "delayed until " + formatTime(d.Pending[0].DueAt)
 	case d.Status == runformat.Waiting && slices.ContainsFunc(d.RejectedSignals, func(s rejectedSignal) bool { return !s.Dropped }):
-		return "waiting for " + d.awaitedCalls() + "; a signal does not decode"
+		return "waiting for " + d.awaitedCalls() + "; a signal cannot be read"
 	case d.Status == runformat.Waiting:
 		return "waiting for " + d.awaitedCalls()
 	}
@@ -252,10 +258,16 @@ func (d executionDetails) awaitedCalls() string {
 	return joinFirst(append(selects, others...))
 }
 
-// print writes the actions, the state, the latest checkpoints and attempts, the pending calls, requests and signals, and the latest items.
+// print writes the remedy for a block, the actions, the state, the latest checkpoints and attempts, the pending calls, requests and
+// signals, and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
-	if d.Cancellation != "" {
+	if d.blockWithRemedy != "" { // other advice would compete with the remedy
+		a.printf("\n")
+		for line := range strings.SplitSeq(d.blockWithRemedy, "\n") {
+			a.printf("%s\n", escapeLine(line))
+		}
+	} else if d.Cancellation != "" {
 		a.printf("\n%s\n", d.Cancellation)
 	}
 	d.printEffects(a)
@@ -265,7 +277,11 @@ func (d *runDetails) print(a *app) {
 	d.printAttempts(a)
 	a.printHeadingIfAny(len(d.PendingCalls), "pending calls")
 	for _, call := range d.PendingCalls {
-		a.printCall(formatCallName(call.Name)+"  "+call.summary(a), call.Error)
+		summary := call.summary(a)
+		if call.Error == d.blockWithRemedy {
+			call.Error = ""
+		}
+		a.printCall(formatCallName(call.Name)+"  "+summary, call.Error)
 		d.printKey(a, call.Name)
 		if limit, ok := d.limitByCall[call.Name]; ok {
 			a.printf("    see %s\n", a.commandForLimit("limits", limit))
@@ -317,9 +333,6 @@ func (d *runDetails) printKey(a *app, call string) {
 }
 
 func (d *runDetails) printEffects(a *app) {
-	if len(d.UnreachedPayments) > 0 {
-		a.printf("\nunreached payments; check whether they need undoing\n%s\n", escapeLine(strings.Join(d.UnreachedPayments, ", ")))
-	}
 	for _, state := range slices.Sorted(maps.Keys(d.StepsByActionState)) {
 		a.printf("\n%s actions: %s\n", state, escapeLine(joinFirst(d.StepsByActionState[state])))
 	}
@@ -348,12 +361,8 @@ func formatCallName(name string) string {
 }
 
 func (a *app) printCall(line, detail string) {
-	a.printf("%s\n", escapeLine(line))                   // not truncated, because rewind and resolve need the whole name
-	if causes.ParseDifference(detail, "").Remedy != "" { // the terminal's width would cut off the remedy
-		for line := range strings.SplitSeq(detail, "\n") {
-			a.printf("    %s\n", escapeLine(line))
-		}
-	} else if detail != "" {
+	a.printf("%s\n", escapeLine(line)) // not truncated, because rewind and resolve need the whole name
+	if detail != "" {
 		a.printf("    %s\n", a.fitToTerminalWidth(detail, 4))
 	}
 }

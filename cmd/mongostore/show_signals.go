@@ -26,15 +26,15 @@ func (d *runDetails) printSignals(a *app) {
 	if omitted := len(d.signalGroups) - maxSignalRows; omitted > 0 {
 		a.printf("... %s\n", pluralize(omitted, "other name", "other names"))
 	}
-	var undecodable, discarded []rejectedSignal
+	var unreadable, discarded []rejectedSignal
 	for _, signal := range d.RejectedSignals {
 		if runformat.IsDiscarded(signal.Error) {
 			discarded = append(discarded, signal)
 		} else {
-			undecodable = append(undecodable, signal)
+			unreadable = append(unreadable, signal)
 		}
 	}
-	a.printRejectedSignals("latest signals that do not decode", undecodable)
+	a.printRejectedSignals("latest signals that cannot be read", unreadable)
 	a.printRejectedSignals("latest discarded signals", discarded)
 }
 

@@ -24,7 +24,9 @@ var startCmd = subcommand{
 	changesData:  true,
 	impliesFlow:  true,
 	summary:      "start a workflow run",
-	help:         "  JSON is the input, by default null. Put -- before a negative number.\n" + stdinJSONHelp,
+	help: `  JSON is the input, by default null. Put -- before a negative number.
+  With -yes, it fails if the ID already has a run with another input.
+` + stdinJSONHelp,
 }
 
 func startCommand(flags *flag.FlagSet) commandFunc {
@@ -51,23 +53,39 @@ func startCommand(flags *flag.FlagSet) commandFunc {
 		if len(args) < 3 {
 			effect += " and the input null"
 		}
-		return a.changeRuns(ctx, []string{id}, runChange{
-			effectDescription: effect, createsRun: true,
-			check: func(_ context.Context, x *executionBackend, run *mongostore.Inspection) error {
-				if err := a.checkNamesOfStart(run.Summary, workflow, id, opts); err != nil {
-					return err
-				}
-				return x.checkStart(run.Summary, workflow, opts)
-			},
-			perform: func(ctx context.Context, e *flow.Engine, id string) error {
-				_, err := flow.Register[json.RawMessage, json.RawMessage](e, workflow, nil).Start(ctx, id, input, opts)
-				if opts.Rerun && errors.Is(err, mongostore.ErrUnknownOutcome) {
-					return &exitError{exitServerError, "the server's reply was lost, so the new run may or may not have been started",
-						"check with " + a.suggest("show", id) + ", because a repeat would replace the new run once that has finished"}
-				}
-				return skipIfRefused(err, "")
-			},
-		})
+		change := a.startChange(workflow, id, input, opts)
+		change.effectDescription = effect
+		return a.changeRuns(ctx, []string{id}, change)
+	}
+}
+
+func (a *app) startChange(workflow, id string, input json.RawMessage, opts flow.StartOptions) runChange {
+	start := func(ctx context.Context, e *flow.Engine, id string) error {
+		_, err := flow.Register[json.RawMessage, json.RawMessage](e, workflow, nil).Start(ctx, id, input, opts)
+		switch {
+		case opts.Rerun && errors.Is(err, mongostore.ErrUnknownOutcome):
+			return &exitError{exitServerError, "the server's reply was lost, so the new run may or may not have been started",
+				"check with " + a.suggest("show", id) + ", because a repeat would replace the new run once that has finished"}
+		case !opts.Rerun && errors.Is(err, mongostore.ErrExists):
+			return cannotChange(a.nameItem(id)+" already exists with another input or workflow, so nothing is started",
+				"use another ID, or add -rerun to replace a finished run")
+		}
+		return skipIfRefused(err, "")
+	}
+	return runChange{
+		createsRun: true, perform: start,
+		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
+			err := a.checkNamesOfStart(run.Summary, workflow, id, opts)
+			if err != nil {
+				return err
+			}
+			err = x.checkStart(run.Summary, workflow, opts)
+			skip, isSkipped := errors.AsType[*skipError](err)
+			if isSkipped && skip.exitCode == exitOK && a.changesConfirmed { // only Start can tell whether the input repeats the run's
+				return cmp.Or(start(ctx, x.engine, id), err)
+			}
+			return err
+		},
 	}
 }
 
@@ -85,8 +103,8 @@ func (a *app) checkNamesOfStart(old mongostore.Summary, workflow, id string, opt
 	return nil
 }
 
-// checkStart returns a skipError if Start would not start a run, for example because the ID is in use. Start does not report that case, so
-// the command would otherwise claim to have started the run. old is the existing run with this ID, or zero if there is none.
+// checkStart returns a skipError if Start would not start a run, for example because the ID is in use. Start does not report a repetition,
+// so the command would otherwise claim to have started the run. old is the existing run with this ID, or zero if there is none.
 func (x *executionBackend) checkStart(old mongostore.Summary, workflow string, opts flow.StartOptions) error {
 	a := x.app
 	exists := a.nameItem(old.ID) + " already exists and is " + old.Status + ", so nothing is started"
@@ -102,7 +120,7 @@ func (x *executionBackend) checkStart(old mongostore.Summary, workflow string, o
 	case old.FinishedAt.IsZero(), old.ParentID != "":
 		return cannotChange(exists, "-rerun replaces only a finished run that is not a child")
 	default:
-		a.logf("this replaces the finished %s (%s) with its labels and checkpoints, so every step runs again", a.nameItem(old.ID), old.Status)
+		a.logf("this replaces the finished %s (%s) with its labels, and every step runs again", a.nameItem(old.ID), old.Status)
 	}
 	a.logf("%s The run takes no ticket of a limit, and has no timeout.", runquery.UncheckedJSONWarning)
 	return nil

@@ -20,7 +20,7 @@ func TestStartCreatesOrReplacesARun(t *testing.T) {
 	s.requireRun(t, `start order r "fail" -label a=1 -label b=2 -yes`, exitOK, "start: 1 of 1 run")
 	s.requireRun(t, `start order r "ok" -rerun -yes`, exitProblemFound, "nothing is started", "only a finished run")
 	s.drain(t)
-	s.requireRun(t, `start order r "ok" -yes`, exitOK, "is FAILED, so nothing is started", "start: 0 of 0 runs")
+	s.requireRun(t, `start order r "fail" -yes`, exitOK, "is FAILED, so nothing is started", "start: 0 of 0 runs")
 	s.requireRun(t, "start other r -yes", exitProblemFound, "belongs to the workflow order")
 	s.showRun(t, "FAILED", "a=1", "b=2")
 
@@ -28,7 +28,19 @@ func TestStartCreatesOrReplacesARun(t *testing.T) {
 	s.requireRun(t, `start order r "ok" -rerun -yes`, exitOK, "replaces the finished run r", "is paused", "`mongostore resume -flow r`")
 	s.requireRun(t, "resume r -yes", exitOK, "1 of 1 run")
 	s.drain(t)
-	require.EqualValues(t, 1, s.showRun(t, "WAITING", "restarted 1 time", "earlier steps")["restarts"])
+	require.EqualValues(t, 1, s.showRun(t, "WAITING", "restarted 1 time", "earlier steps", "add -period NUMBER")["restarts"])
+	s.requireRun(t, "show -flow r -period 1", exitOK, "ended by Rerun, after it was FAILED")
+}
+
+func TestStartRefusesAnotherInput(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newQueueWithRuns(t)
+	s.requireRun(t, `start order r "ok" -yes`, exitOK, "start: 1 of 1 run")
+	s.requireRun(t, `start order r "ok" -yes`, exitOK, "nothing is started")
+	before := s.describe(t, "r")
+	s.requireRun(t, `start order r "fail" -yes`, exitProblemFound, "run r already exists with another input", "use another ID")
+	require.Equal(t, before, s.describe(t, "r"))
 }
 
 func TestRerunWithAnUnknownOutcomeAdvisesACheck(t *testing.T) {
@@ -39,7 +51,8 @@ func TestRerunWithAnUnknownOutcomeAdvisesACheck(t *testing.T) {
 	defer cancel()
 	proxy := mongotest.NewProxy(t, mongotest.Standalone(t).Addr(t))
 	proxy.OnReply(func(m *mongotest.Message) mongotest.Action {
-		if m.Command == "update" {
+		collection, _ := m.Request.Lookup("update").StringValueOK()
+		if collection == "flow_executions" {
 			cancel()
 			return mongotest.Cut
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +17,11 @@ import (
 
 const emitted = `"charging\u001b]0;x\u0007\u009b"`
 
+// firstPosition returns the position of the first item that a command line prints as JSON.
+func (s *flowFixture) firstPosition(t *testing.T, line string) int64 {
+	return int64(s.requireRun(t, line, exitOK).jsonLines(t)[0]["position"].(float64))
+}
+
 func TestStreamPrintsItemsAndDiscards(t *testing.T) {
 	t.Parallel()
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
@@ -26,11 +32,15 @@ func TestStreamPrintsItemsAndDiscards(t *testing.T) {
 	s.clock.Advance(time.Hour)
 	s.drain(t)
 
-	want := "    1  charge  " + emitted + "\n    2  charge  (discards this step's items since 1)\n    3  charge  " + emitted + "\n"
+	first := s.firstPosition(t, "stream -queue slow -json retry")
+	want := fmt.Sprintf("%[1]d  charge  %[4]s\n%[2]d  charge  (discards this step's items since %[1]d)\n%[3]d  charge  %[4]s\n",
+		first, first+1, first+2, emitted)
 	require.Equal(t, want, s.requireRun(t, "stream -queue slow retry", exitOK).out)
 	s.requireRun(t, "show -queue slow retry", exitOK, "latest items of the stream\n"+want)
-	r := s.requireRun(t, "stream -queue slow -json retry", exitOK, `{"position":3,"step":"charge","attempt":3,"value":`+emitted+"}\n")
-	require.Equal(t, map[string]any{"position": 2.0, "step": "charge", "attempt": 1.0, "discard": true}, r.jsonLines(t)[1])
+	last := fmt.Sprintf(`{"position":%[1]d,"step":"charge","attempt":%[1]d,"value":%s}`, first+2, emitted)
+	r := s.requireRun(t, "stream -queue slow -json retry", exitOK, last+"\n")
+	discard := map[string]any{"position": float64(first + 1), "step": "charge", "attempt": float64(first), "discard": true}
+	require.Equal(t, discard, r.jsonLines(t)[1])
 	require.Len(t, s.requireRun(t, "show -queue slow -json retry", exitOK).jsonLines(t)[0]["items"], 3)
 
 	require.Empty(t, s.requireRun(t, "stream -queue slow silent", exitOK, "run silent has no items").out)
@@ -74,5 +84,6 @@ func TestStreamFollowsUntilTheRunFinishes(t *testing.T) {
 	finish := sync.OnceFunc(func() { s.clock.Advance(time.Hour); s.drain(t) })
 	r := s.runWithContext(t, t.Context(), func(string) { finish() }, "stream", "-follow", "r")
 	const end = "mongostore: run r has finished; see `mongostore show -flow r`\n"
-	require.Equal(t, runResult{exitOK, "    1  first  1\n    2  second  2\n", end}, r)
+	first := s.firstPosition(t, "stream -json r")
+	require.Equal(t, runResult{exitOK, fmt.Sprintf("%d  first  1\n%d  second  2\n", first, first+1), end}, r)
 }

@@ -82,6 +82,15 @@ func wrapText(text, indent string) string {
 	return b.String()
 }
 
+// wrapLines escapes and wraps each line of text, and indents all lines but the first.
+func wrapLines(text, indent string) string {
+	var lines []string
+	for line := range strings.SplitSeq(text, "\n") {
+		lines = append(lines, wrapText(escapeLine(line), indent))
+	}
+	return strings.Join(lines, "\n"+indent)
+}
+
 // formatAge formats the time since t, or returns "-" if t is zero.
 func (a *app) formatAge(t time.Time) string {
 	if t.IsZero() {

@@ -93,8 +93,8 @@ func askForBudget(r *http.Request, e *flow.Engine) error {
 	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second) // a paused or queued run answers only once it executes
 	defer cancel()
 	var accepted bool
-	key := "budget " + r.FormValue("key") // must differ from the keys of the approval
-	if err := e.Ask(ctx, r.PathValue("id"), "budget", credits, key, &accepted); err != nil || accepted {
+	err = e.Ask(ctx, r.PathValue("id"), "budget", credits, r.FormValue("key"), &accepted)
+	if err != nil || accepted {
 		return err
 	}
 	return errBudgetTooLow
@@ -104,7 +104,7 @@ func reply(w http.ResponseWriter, text string, err error) {
 	switch {
 	case errors.Is(err, mongostore.ErrInvalid), errors.Is(err, mongostore.ErrNotFound), errors.Is(err, flow.ErrFinished):
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case errors.Is(err, flow.ErrCancelled): // a client would retry after a 500
+	case errors.Is(err, flow.ErrCancelled), errors.Is(err, mongostore.ErrExists): // a client would retry after a 500
 		http.Error(w, err.Error(), http.StatusConflict)
 	case errors.Is(err, errBudgetTooLow):
 		http.Error(w, err.Error(), http.StatusUnprocessableEntity)

@@ -38,7 +38,7 @@ func TestEventsResumeAfterTheLastID(t *testing.T) {
 	require.NotContains(t, s.do(http.MethodGet, "/runs/r/events").Body.String(), "unreadable", "another process can answer")
 }
 
-// Both streams have an attempt 1, and the run's is discarded, as after a crash.
+// The run's first attempt is discarded, as after a crash.
 func TestRepeatedAnnouncementNeitherRepeatsNorVoidsTheDraft(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

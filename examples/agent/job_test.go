@@ -156,6 +156,21 @@ func TestChildThatCompletesDoesNotHideACancellation(t *testing.T) {
 	}
 }
 
+func TestEarlyApprovalDoesNotHoldACancellation(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s := newService(t, func(context.Context, string, string, func(string) error) (string, error) {
+		return "", errors.New("503")
+	})
+	s.mustPut("/runs/r/start")
+	s.mustPut("/runs/r/approve")
+	s.clock.RunFor(t, 0, s.Engine)
+	s.mustPut("/runs/r/cancel")
+	s.clock.RunFor(t, time.Second, s.Engine)
+
+	s.requireState("CANCELLED", "research", 10, 100)
+}
+
 func TestStatusOfAnUnansweredRequest(t *testing.T) {
 	t.Parallel()
 	for want, err := range map[int]error{

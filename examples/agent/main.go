@@ -70,7 +70,7 @@ func main() {
 	uri := cmp.Or(os.Getenv("MONGODB_URI"), "mongodb://localhost:27017")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: *database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true, LeaseFor: *lease, Limits: limits()})
+	e, err := flow.New(store, flow.Options{LeaseFor: *lease, Limits: limits()})
 	check(err)
 	call := callTool
 	if *toolsURL == "" {

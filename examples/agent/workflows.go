@@ -57,7 +57,9 @@ func register(e *flow.Engine, call toolFunc) *flow.Workflow[request, string] {
 
 // answer leaves the calls of the model to children, because a run cannot answer a request while it executes a step.
 func (w *workflows) answer(c *flow.Context, req request) (string, error) {
-	if version := flow.Version(c, 2); version < 2 {
+	version := flow.Version(c, 2)
+	c.ExpectSignals("approval") // the user may decide before the review, while the run waits for a child or a higher budget
+	if version < 2 {
 		return w.answerWithoutBudget(c, req, version)
 	}
 	j := &job{c: c, state: state{Budget: initialBudget}}

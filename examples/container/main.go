@@ -26,7 +26,6 @@ const (
 )
 
 var engineOptions = flow.Options{
-	Strict:      true,
 	StopTimeout: stopTimeout,
 	Step:        flow.StepOptions{Timeout: 2 * time.Minute}, // with -drain, keep it well below the job's time
 }

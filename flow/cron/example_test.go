@@ -22,7 +22,7 @@ func exampleEngine() (e *flow.Engine, runFor func(time.Duration), done func()) {
 	clock := new(mongostoretest.Clock)
 	store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock, Logger: slog.Default()})
 	check(err)
-	e, err = flow.New(store, flow.Options{Strict: true})
+	e, err = flow.New(store, flow.Options{})
 	check(err)
 	return e, func(d time.Duration) { clock.RunFor(tb, d, e) }, done
 }

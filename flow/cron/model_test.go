@@ -28,11 +28,11 @@ type calendar struct {
 	e *flow.Engine
 }
 
-func newCalendar(tb testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock, isStrict bool) *calendar {
+func newCalendar(tb testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) *calendar {
 	tb.Helper()
 	store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock, OpTimeout: mongotest.Timeout})
 	require.NoError(tb, err)
-	e, err := flow.New(store, flow.Options{Strict: isStrict})
+	e, err := flow.New(store, flow.Options{})
 	require.NoError(tb, err)
 	w := flow.Register(e, "report", func(c *flow.Context, _ int) (int, error) { return flow.WaitForSignal[int](c, "never", 0) })
 	return &calendar{cron.Register(e, "report", w, func(string, time.Time) (int, flow.StartOptions) { return 0, flow.StartOptions{} }), e}
@@ -41,7 +41,7 @@ func newCalendar(tb testing.TB, client *mongo.Client, db string, clock *mongosto
 func emptyDatabase(tb testing.TB) (*mongo.Client, string) {
 	tb.Helper()
 	return mongotest.AnyServer(tb).IndexedDatabase(tb, "flow", func(client *mongo.Client, db string) {
-		require.NoError(tb, newCalendar(tb, client, db, new(mongostoretest.Clock), false).e.Setup(tb.Context()))
+		require.NoError(tb, newCalendar(tb, client, db, new(mongostoretest.Clock)).e.Setup(tb.Context()))
 	})
 }
 
@@ -230,16 +230,16 @@ func TestModelPredictsTheRuns(t *testing.T) {
 	for i := range mongotest.EnvInt(t, "MONGOSTORE_TEST_SCENARIOS", 2*len(clockChanges)) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			t.Parallel()
-			checkRandomScenario(t, rand.New(rand.NewPCG(seed, uint64(i))), i%len(clockChanges), i/len(clockChanges)%2 == 0)
+			checkRandomScenario(t, rand.New(rand.NewPCG(seed, uint64(i))), i%len(clockChanges))
 		})
 	}
 }
 
-func checkRandomScenario(t *testing.T, rnd *rand.Rand, change int, isStrict bool) {
+func checkRandomScenario(t *testing.T, rnd *rand.Rand, change int) {
 	m, clock := newCronModel(t, change, time.Duration(2+rnd.IntN(6))*time.Hour), new(mongostoretest.Clock)
 	clock.Advance(m.now.Sub(clock.Now()))
 	client, db := emptyDatabase(t)
-	calendars := []*calendar{newCalendar(t, client, db, clock, isStrict), newCalendar(t, client, db, clock, isStrict)}
+	calendars := []*calendar{newCalendar(t, client, db, clock), newCalendar(t, client, db, clock)}
 	hasEngine, outages, history := true, 0, ""
 	for range 40 {
 		c, op := calendars[rnd.IntN(2)], m.pickOperation(rnd, clockChanges[change].zone)
@@ -284,7 +284,7 @@ func TestModelHoldsAfterACrashAtEachWrite(t *testing.T) {
 	}
 	newApp := func(tb testing.TB, client *mongo.Client, db string, clock *mongostoretest.Clock) mongostoretest.App {
 		clock.Advance(max(begin.Sub(clock.Now()), 0))
-		c := newCalendar(tb, client, db, clock, seed%2 == 0)
+		c := newCalendar(tb, client, db, clock)
 		app := mongostoretest.App{Relays: []mongostoretest.Relay{c.e}, Between: between, RunFor: between}
 		for _, op := range operations {
 			app.Steps = append(app.Steps, func(ctx context.Context) error { return op.call(ctx, c) })

@@ -83,6 +83,9 @@ func Register[In, Out any](
 			return invalid("StartOptions.Rerun", "must not be set in a schedule")
 		}
 		_, err := w.Start(ctx, s.scheduledRunID(id, at), input, opts)
+		if errors.Is(err, hook.ErrOtherInput) { // the time has its run; a repeated call of in may return another input
+			return nil
+		}
 		return err
 	}
 	execute := s.execute

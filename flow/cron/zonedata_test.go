@@ -52,7 +52,7 @@ func newUpdatedZone(t *testing.T, offset time.Duration) *updatedZone {
 	require.NoError(t, file.Close())
 	t.Cleanup(func() { _ = os.Remove(file.Name()) })
 	z.path = file.Name()
-	z.calendar = newCalendar(t, client, db, z.clock, true)
+	z.calendar = newCalendar(t, client, db, z.clock)
 	z.install(offset)
 	return z
 }

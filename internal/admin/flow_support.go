@@ -33,6 +33,8 @@ type FlowSupport interface {
 	WithOpTimeout(ctx context.Context) (context.Context, context.CancelFunc)
 	Encode(field string, v any, readAs reflect.Type) (data []byte, isJSON bool, err error)
 	Decode(data []byte, isJSON bool, v any) error
+	AddSecondEventID(ch *mongostore.Changes, id string)
+	Exists(ctx context.Context, id string, filter ...bson.E) (bool, error)
 	Carry(ctx context.Context, id string) map[string]string
 	ValidateLabels(field string, labels map[string]string) error
 	WrapSetupError(coll *mongox.DurableCollection, err error) error

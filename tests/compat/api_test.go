@@ -13,7 +13,12 @@ import (
 )
 
 // intendedBreaks are the incompatible changes, as apidiff prints them, for which the changelog has an upgrade step.
-var intendedBreaks = []string{"- Config.StrictJSON: removed"}
+var intendedBreaks = []string{
+	"- Config.StrictJSON: removed",
+	"- ./flow.Options.Strict: removed",
+	"- ./flow.(*Context).GuardSignals: removed",
+	"- ./flow.Description.UnreachedPayments: removed",
+}
 
 // TestAPI fails if apidiff finds any other incompatible change in a public package since the latest release.
 func TestAPI(t *testing.T) {

@@ -99,9 +99,10 @@ func TestStoredFeatures(t *testing.T) {
 		require.Equal(t, storedStream[:3], before.Runs["streaming"].Items)
 		require.Len(t, before.Runs["step-holds"].InProgress, 1)
 		require.Len(t, before.Runs["rejects"].RejectedSignals, 1)
-		requireWaitingRunsReplay(t, u.app.App)
+		requireWaitingRunsReplay(t, u.app.App, "rejects")
 
 		u.start()
+		u.discardMalformedSignal()
 		u.continueTimedRuns()
 		u.continueQueuedRuns()
 		u.continueRemainingRuns()
@@ -148,9 +149,19 @@ func (u *upgradedFeatures) runFor(d time.Duration, want map[string]string) {
 	}
 }
 
+// discardMalformedSignal checks that the signal which the release has skipped now holds its wait, even against a corrected one.
+func (u *upgradedFeatures) discardMalformedSignal() {
+	engine := u.app.Engines[""]
+	requireConflict(u.t, engine, "rejects", holdsMalformed)
+	u.signal("", "rejects")
+	u.runFor(0, nil)
+	requireBlocked(u.t, engine, "rejects", holdsMalformed)
+	require.NoError(u.t, engine.DiscardSignals(u.t.Context(), "rejects", "go"))
+}
+
 // continueTimedRuns checks that the stored times apply, neither early nor late.
 func (u *upgradedFeatures) continueTimedRuns() {
-	u.signal("", "signal-wins", "rejects")
+	u.signal("", "signal-wins")
 	u.signal(wf.MailQueue, "child-wins/kid")
 	require.NoError(u.t, u.app.SendItem(u.t.Context(), "entity", "one"), "a stored key must deduplicate")
 	unchanged := map[string]string{}

@@ -20,6 +20,7 @@ func TestMixedVersionsFlow(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *fleet){
 		"Alternately": testFlowAlternately, "LongHistory": testFlowLongHistory, "Concurrently": testFlowConcurrently,
 		"CommitsTakeAndEndLeases": testFlowCommitsTakeAndEndLeases, "HandedOverLeaseExpires": testFlowTakesOverHandedOverRun,
+		"ReleaseRepeatsASignal": testFlowReleaseRepeatsASignal,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -56,6 +57,15 @@ func testFlowLongHistory(t *testing.T, f *fleet) {
 	run, err := f.current.Read(t.Context(), "", id)
 	require.NoError(t, err)
 	require.Len(t, run.Checkpoints, secondRounds*checkpointsPerRound)
+}
+
+// testFlowReleaseRepeatsASignal lets the release send a signal again that the current code has stored, as a repeated webhook may.
+func testFlowReleaseRepeatsASignal(t *testing.T, f *fleet) {
+	f.do("new", wf.Command{Verb: "start", Run: "run", Script: wf.NewScript(awaitGo)})
+	for _, sender := range []string{"new", "old"} {
+		f.do(sender, wf.Command{Verb: "signal", Run: "run", Name: "go", Payload: "now"})
+	}
+	require.Equal(t, 1, readRuns(t, f.current.App)["run"].UnreadSignals)
 }
 
 // alternate lets the versions take turns at draining both queues until all runs have ended.

@@ -3,6 +3,7 @@ package compat
 import (
 	"cmp"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -61,7 +62,8 @@ func TestStoredFlow(t *testing.T) {
 				app, err := stored.OpenFlow(db, prefix, clock, wf.Options{Name: "current"})
 				require.NoError(t, err)
 				before := readRuns(t, app)
-				requireWaitingRunsReplay(t, app)
+				requireWaitingRunsReplay(t, app, "blocked", "continued")
+				requireEarlySignalIsReported(t, app)
 				continueStoredRuns(t, app, clock)
 				after := readRuns(t, app)
 				require.Len(t, after, len(storedRuns))
@@ -79,6 +81,15 @@ func TestStoredFlow(t *testing.T) {
 			})
 		}
 	})
+}
+
+// requireEarlySignalIsReported checks the conflict of the run "continued", and its remedy. It then takes the remedy back, because the run
+// must continue without it as long as its wait neither times out nor is cancelled.
+func requireEarlySignalIsReported(t *testing.T, app *wf.App) {
+	requireConflict(t, app.Engines[""], "continued", `add c.ExpectSignals("item")`)
+	app.Expected = []string{"item"}
+	require.NoError(t, app.Engines[""].CheckReplay(t.Context(), "continued"))
+	app.Expected = nil
 }
 
 func continueStoredRuns(t *testing.T, app *wf.App, clock *mongostoretest.Clock) {
@@ -106,15 +117,45 @@ func continueStoredRuns(t *testing.T, app *wf.App, clock *mongostoretest.Clock) 
 	requireOnlyScheduleIsPending(t, app)
 }
 
-// requireWaitingRunsReplay checks that CheckReplay agrees with the waits that a release has stored.
-func requireWaitingRunsReplay(t *testing.T, app *wf.App) {
+// requireWaitingRunsReplay checks that CheckReplay agrees with the waits that a release has stored, except in the given runs.
+func requireWaitingRunsReplay(t *testing.T, app *wf.App, except ...string) {
 	t.Helper()
 	for _, e := range app.Engines {
 		for run, err := range e.Store().All(t.Context(), mongostore.ListOptions{Statuses: []string{"WAITING", "RETRYING"}}) {
 			require.NoError(t, err)
-			if isSchedule := run.ID == run.DefinitionID; !isSchedule && run.ID != "blocked" {
+			if isSchedule := run.ID == run.DefinitionID; !isSchedule && !slices.Contains(except, run.ID) {
 				require.NoError(t, e.CheckReplay(t.Context(), run.ID))
 			}
 		}
 	}
+}
+
+// holdsMalformed is part of the error for a number that was sent as the signal "go".
+const holdsMalformed = `because the signal "go" cannot be decoded into string`
+
+// requireConflict checks that CheckReplay reports a run, with an error that contains cause.
+func requireConflict(t *testing.T, engine *flow.Engine, id, cause string) {
+	t.Helper()
+	err := engine.CheckReplay(t.Context(), id)
+	require.ErrorIs(t, err, mongostore.ErrConflict, id)
+	require.ErrorContains(t, err, cause, id)
+}
+
+// requireBlocked checks that a run is blocked, with an error that contains cause.
+func requireBlocked(t *testing.T, engine *flow.Engine, id, cause string) {
+	t.Helper()
+	run, err := engine.Store().Inspect(t.Context(), id)
+	require.NoError(t, err, id)
+	require.Equal(t, isBlocked, run.Summary.Status+" "+run.Summary.ActivePath, id)
+	require.Contains(t, run.Summary.Outcome, cause, id)
+}
+
+// whilePaused pauses a run for a repair.
+func whilePaused(t *testing.T, engine *flow.Engine, id string, repair func() error) {
+	t.Helper()
+	_, err := engine.Store().Pause(t.Context(), id)
+	require.NoError(t, err, id)
+	require.NoError(t, repair(), id)
+	_, err = engine.Store().Resume(t.Context(), id)
+	require.NoError(t, err, id)
 }

@@ -19,6 +19,8 @@ const (
 	fixedEvening    = "evening@2024-03-01T12:30:00Z"
 	editableEvening = "report/waiting@2024-03-01T12:30:00Z"
 	waitsForEvening = "WAITING sleep 2024-03-01T12:30:00Z"
+
+	holdsMisspelt = `because the signal "goo" is unexpected`
 )
 
 // dumpedGuards is like dumpedFeatures for the guards database.
@@ -76,6 +78,9 @@ func TestStoredGuards(t *testing.T) {
 		requireSameJSON(t, recorded["guards"], before)
 		logs, err := u.app.Effects.Read(t.Context())
 		require.NoError(t, err)
+		requireWaitingRunsReplay(t, u.app.App, "held", "superseded")
+		requireConflict(t, u.app.Engines[""], "held", holdsMisspelt)
+		requireConflict(t, u.app.Engines[""], "superseded", holdsMalformed)
 
 		u.continueBlockedRuns()
 		u.continueTimedWork()
@@ -110,6 +115,7 @@ func (u upgradedGuards) continueBlockedRuns() {
 	u.app.HasWrongDeploy = true
 	u.signal("partial")
 	u.runFor(0, map[string]string{"held": isBlocked, "partial": isBlocked})
+	requireBlocked(u.t, u.app.Engines[""], "held", holdsMisspelt)
 	u.app.HasWrongDeploy = false
 	require.NoError(u.t, u.app.Engines[""].DiscardSignals(u.t.Context(), "held", "goo"))
 }
@@ -119,6 +125,10 @@ func (u upgradedGuards) continueTimedWork() {
 	u.runFor(29*time.Minute, map[string]string{"held": "DONE", "partial": "DONE", "schedule evening": waitsForEvening})
 	require.NotContains(u.t, u.readAll().Runs, editableEvening)
 	u.runFor(time.Minute, map[string]string{fixedEvening: "DONE", editableEvening: "DONE"})
+
+	// The release would have ignored the malformed signal, because the run has read a corrected one.
+	requireBlocked(u.t, u.app.Engines[""], "superseded", holdsMalformed)
+	require.NoError(u.t, u.app.Engines[""].DiscardSignals(u.t.Context(), "superseded", "go"))
 	u.runFor(19*time.Minute, map[string]string{"superseded": waitsForGo})
 	u.runFor(time.Minute, map[string]string{"superseded": "DONE"})
 }

@@ -25,7 +25,7 @@ var dumpedRecovery = map[string]map[string]string{
 		"spent-2": `{"ticket": {"cost": 5}, "tickets": [{"cost": 5, "state": "waiting"}]}`,
 		"metered": `{"tickets": [{"call": "step second", "cost": 5, "state": "waiting"}]}`,
 
-		"monthly": `{"keep_periods": 2, "ended_periods": [{"number": 2, "ended_by": "ContinueAsNew"}, {"number": 3, "checkpoints": 1}]}`,
+		"monthly": `{"ended_periods": [{"number": 2, "ended_by": "ContinueAsNew"}, {"number": 3, "checkpoints": 1}]}`,
 		"rerun":   `{"ended_periods": [{"number": 2}, {"number": 3, "ended_by": "Rerun", "status": "FAILED"}]}`,
 		"rewound": `{"ended_periods": [{"ended_by": "Rewind"}], "exceptions": {"all": ["step mail"], "unreached": ["step mail"]}}`,
 

@@ -2,7 +2,11 @@ package compat
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,7 +39,7 @@ var storedSagaRuns = map[string]struct{ state, end, effects string }{
 	"cancelled":  {"WAITING, hotel open", "CANCELLED, hotel undone, 11:50:00 too expensive", "free-hotel-1"},
 	"cancelling": {"RUNNING, hotel open", "CANCELLED, hotel undone, 11:50:00 duplicate", "free-hotel-1"},
 	"asked":      {"WAITING, 11:50:00 a b", "DONE, 11:50:00 a b c", ""},
-	"unreached":  {"FAILED, unreached pay", "FAILED, unreached pay", ""},
+	"unreached":  {"FAILED", "FAILED", ""},
 	"recovered":  {"DONE, recovered step ship", "DONE, recovered step ship", ""},
 
 	"rewound":         {"RUNNING", "DONE", "ship tax"},
@@ -51,13 +55,16 @@ func sagaState(run stored.SagaRun) string {
 	for _, action := range run.Actions {
 		parts = append(parts, action.Step+" "+action.State)
 	}
-	for i, names := range [][]string{run.Resolved, run.Recovered, run.UnreachedPayments} {
+	for i, names := range [][]string{run.Resolved, run.Recovered} {
 		for _, name := range names {
-			parts = append(parts, []string{"resolved ", "recovered ", "unreached "}[i]+name)
+			parts = append(parts, []string{"resolved ", "recovered "}[i]+name)
 		}
 	}
 	return strings.TrimSuffix(strings.Join(append(parts, run.State), ", "), ", ")
 }
+
+// unreachedPayments matches a field of flow.Description that the releases have recorded, and the current code lacks.
+var unreachedPayments = regexp.MustCompile(`,\s*"UnreachedPayments": \[[^]]*]`)
 
 // dumpedSagas is like dumpedFeatures for the sagas database.
 var dumpedSagas = map[string]map[string]string{
@@ -91,6 +98,25 @@ func requireDumpedSagas(t *testing.T, db *mongo.Database) {
 	})
 }
 
+// removedFields has the fields that the current code neither reads nor writes, each with a run in which the releases have stored it.
+var removedFields = map[string]string{
+	"unreached_payments": "unreached", "published_after": "asked", "reached_at": "retrying", "added": "rewound",
+}
+
+// requireRemovedFields checks which of removedFields are in their runs' documents. want must be sorted.
+func requireRemovedFields(t *testing.T, db *mongo.Database, want ...string) {
+	t.Helper()
+	var found []string
+	for _, field := range slices.Sorted(maps.Keys(removedFields)) {
+		var doc struct{ Data string }
+		require.NoError(t, db.Collection(runsCollection).FindOne(t.Context(), bson.M{"_id": removedFields[field]}).Decode(&doc))
+		if strings.Contains(doc.Data, `"`+field+`":`) {
+			found = append(found, field)
+		}
+	}
+	require.Equal(t, want, found)
+}
+
 // TestStoredSagas reads the actions, requests, repairs and split limit that a release has stored, and continues the runs to their ends.
 func TestStoredSagas(t *testing.T) {
 	t.Parallel()
@@ -103,11 +129,12 @@ func TestStoredSagas(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, app.Close(context.Background())) })
 		before, err := app.ReadAll(ctx)
 		require.NoError(t, err)
-		requireSameJSON(t, recorded["sagas"], before)
+		requireSameJSON(t, unreachedPayments.ReplaceAll(recorded["sagas"], nil), before)
 		requireWaitingRunsReplay(t, app.App)
 		logs, err := app.Effects.Read(ctx)
 		require.NoError(t, err)
 
+		requireRemovedFields(t, db, slices.Sorted(maps.Keys(removedFields))...)
 		continueStoredSagas(t, app.Engines[""], clock)
 		after, err := app.ReadAll(ctx)
 		require.NoError(t, err)
@@ -128,7 +155,27 @@ func TestStoredSagas(t *testing.T) {
 		for id, want := range storedSagaRuns {
 			assert.Equal(t, want.effects, effects[id], id)
 		}
+		finishUnreachedPayment(t, app, clock)
+		requireRemovedFields(t, db, "published_after", "unreached_payments") // the others have gone with their finished calls
 	})
+}
+
+// finishUnreachedPayment reopens the run that has failed without reaching its payment, and lets it finish without paying again.
+func finishUnreachedPayment(t *testing.T, app *stored.SagaApp, clock *mongostoretest.Clock) {
+	ctx := t.Context()
+	engine := app.Engines[""]
+	logs, err := app.Effects.Read(ctx)
+	require.NoError(t, err)
+	whilePaused(t, engine, "unreached", func() error {
+		return errors.Join(engine.Rewind(ctx, "unreached", "step pay"), engine.ResolveStep(ctx, "unreached", "step pay", 1, nil))
+	})
+	clock.RunFor(t, 0, engine)
+	run, err := app.Read(ctx, "", "unreached")
+	require.NoError(t, err)
+	require.Equal(t, "DONE pay now", endOf(run))
+	after, err := app.Effects.Read(ctx)
+	require.NoError(t, err)
+	require.Equal(t, logs, after)
 }
 
 // continueStoredSagas checks that the stored backoffs, pauses, holders and starts apply.

@@ -8,11 +8,27 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/tests/compat/surface"
 )
+
+// intendedChanges has, by file, the facts that no longer hold, and for which the changelog has an upgrade step.
+var intendedChanges = map[string][]string{
+	"features-command.txt": {"list -json -unreached-payments: exit code 0"},
+	"sagas-command.txt": {
+		"list -json -unreached-payments: exit code 0",
+		"list -json -unreached-payments: rows [unreached]",
+		"show -flow: field .unreached_payments[] string",
+
+		// In this suite, only that listing had these fields.
+		"list: field .definition string", "list: field .finished_at string", "list: field .id string", "list: field .labels.queue string",
+		"list: field .labels.step string", "list: field .outcome string", "list: field .status = FAILED", "list: field .status string",
+		"list: field .updated_at string", "list: field .version float64",
+	},
+}
 
 // TestCommand checks the flags, exit codes and JSON fields of the latest release's command.
 func TestCommand(t *testing.T) {
@@ -66,17 +82,14 @@ func TestMonitor(t *testing.T) {
 	}
 }
 
-// checkFacts fails the test for each line of the golden file that is missing from facts.
+// checkFacts fails the test for each line of the golden file that is missing from facts, unless that change is intended.
 func checkFacts(t *testing.T, file string, facts []string) {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	released := strings.Split(strings.TrimSpace(string(text)), "\n")
-	for _, fact := range released {
-		if !slices.Contains(facts, fact) {
-			t.Errorf("released behavior changed: %s", fact)
-		}
-	}
+	changed := slices.DeleteFunc(slices.Clone(released), func(fact string) bool { return slices.Contains(facts, fact) })
+	assert.ElementsMatch(t, intendedChanges[filepath.Base(file)], changed, "released behavior changed")
 	for _, fact := range facts {
 		if !slices.Contains(released, fact) {
 			t.Logf("new behavior: %s", fact)

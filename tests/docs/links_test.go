@@ -90,11 +90,14 @@ func findLinks(name, text string) []docLink {
 		prose = strings.Split(withoutCode(text), "\n")
 	}
 	var links []docLink
+	var isOutput bool // in the expected output of an example, brackets are no links
 	for i, line := range strings.Split(text, "\n") {
+		comment, isComment := strings.CutPrefix(strings.TrimSpace(line), "// ")
+		isOutput = isComment && (isOutput || strings.HasPrefix(comment, "Output:"))
 		var found []docLink
 		if isPage(name) {
 			found = findRelativeLinks(prose[i])
-		} else if path.Ext(name) == ".go" {
+		} else if path.Ext(name) == ".go" && !isOutput {
 			found = findSymbolLinks(name, line)
 		}
 		for _, l := range found {

@@ -3,6 +3,7 @@ package docs_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -108,5 +109,14 @@ func testDebounceRecipe(t *testing.T, r *recipe) {
 	require.NoError(t, err)
 	_, err = flow.Register[string, any](db.engine, "digest", nil).SignalWithStart(t.Context(), "digest/user-7", "user-7", "notice", 1, "")
 	require.NoError(t, err)
-	require.Empty(t, db.start().requireExit(0), "a run whose only event does not decode calls no service")
+	process := db.start()
+	for id, name := range map[string]string{"index/readme": "edit", "digest/user-7": "notice"} {
+		isBlocked := func() bool {
+			d, err := db.engine.Describe(t.Context(), id)
+			return err == nil && d.Summary.ActivePath == "blocked"
+		}
+		require.Eventually(t, isBlocked, mongotest.Timeout, 10*time.Millisecond, "an unreadable event blocks %s", id)
+		require.NoError(t, db.engine.DiscardSignals(t.Context(), id, name))
+	}
+	require.Empty(t, process.requireExit(0), "a run whose only event was discarded calls no service")
 }

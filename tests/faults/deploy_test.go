@@ -23,9 +23,9 @@ const blockedByField, blockedByVersion = `has the member "Coupon"`, "the run has
 // The slots of the fleet.
 var oldSlots, newSlots, allSlots = []int{0, 1}, []int{2, 3}, []int{0, 1, 2, 3}
 
-// TestStrictRollingDeploy replaces two strict workers by two whose code adds a step and a field. Each effect must happen once and with
+// TestRollingDeploy replaces two workers by two whose code adds a step and a field. Each effect must happen once and with
 // its run's whole input, and every run must end without an operator.
-func TestStrictRollingDeploy(t *testing.T) {
+func TestRollingDeploy(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	d := newDeployScenario(t)

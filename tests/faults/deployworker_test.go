@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	envDeployVersion = "MONGOSTORE_TEST_DEPLOY_VERSION" // if set, a worker process serves TestStrictRollingDeploy with this code
+	envDeployVersion = "MONGOSTORE_TEST_DEPLOY_VERSION" // if set, a worker process serves TestRollingDeploy with this code
 
 	oldCode, newCode = "old", "new"
 
@@ -60,7 +60,7 @@ func runDeployWorker(uri, code string) error {
 	if err != nil {
 		return err
 	}
-	engine, err := flow.New(store, flow.Options{Strict: true})
+	engine, err := flow.New(store, flow.Options{})
 	if err != nil {
 		return err
 	}

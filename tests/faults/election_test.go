@@ -246,7 +246,7 @@ func (e *election) runStep(t *testing.T, opts flow.StepOptions, step func(contex
 		numbers <- info.Attempt
 		return next(ctx)
 	}
-	engine, err := flow.New(e.store(t), flow.Options{Strict: true, Interceptor: intercept})
+	engine, err := flow.New(e.store(t), flow.Options{Interceptor: intercept})
 	require.NoError(t, err)
 	w := flow.Register(engine, "w", func(c *flow.Context, _ int) (int, error) { return 0, flow.Do(c, "step", step, opts) })
 	for err = e.execute(t, engine, w); len(numbers) > 0; {
@@ -318,7 +318,7 @@ func stepLoadsDuringElection(t *testing.T, e *election) {
 // If the start of the child ended the activation, the other branch's failed attempt would be forgotten.
 func childStartsAsElectionBegins(t *testing.T, e *election) {
 	t.Helper()
-	engine, err := flow.New(e.store(t), flow.Options{Strict: true})
+	engine, err := flow.New(e.store(t), flow.Options{})
 	require.NoError(t, err)
 	var calls atomic.Int64
 	stepBegan := make(chan struct{})

@@ -30,7 +30,7 @@ const (
 	tickInterval                    = 2 * time.Second
 )
 
-// shop is the application that each process of TestAcrossHosts has. All its settings are the defaults, except for Strict.
+// shop is the application that each process of TestAcrossHosts has. All its settings are the defaults.
 type shop struct {
 	db     *mongo.Database
 	store  *mongostore.Store
@@ -73,7 +73,7 @@ func openShop(uri string, worker int) (*shop, error) {
 		return nil, err
 	}
 	s.engine, err = flow.New(s.store, flow.Options{
-		Strict: true, Limits: map[string]flow.Limit{workLimit: {Total: flow.Quota{Concurrency: packingConcurrency}}},
+		Limits: map[string]flow.Limit{workLimit: {Total: flow.Quota{Concurrency: packingConcurrency}}},
 		Interceptor: func(ctx context.Context, step flow.StepInfo, next func(context.Context) error) error {
 			return next(context.WithValue(ctx, attemptNumberKey{}, step.Attempt))
 		},

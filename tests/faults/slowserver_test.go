@@ -24,7 +24,7 @@ func TestLimitLeaseForLetsALimitWorkWhileWritesAreSlow(t *testing.T) {
 	store, err := mongostore.New(cluster.Client(mongotest.Through(proxy)), mongostore.Config{Database: "slow", Logger: log})
 	require.NoError(t, err)
 	limits := map[string]flow.Limit{"l": {Total: flow.Quota{Concurrency: 1}}}
-	e, err := flow.New(store, flow.Options{Strict: true, Limits: limits, LimitLeaseFor: 30 * time.Second})
+	e, err := flow.New(store, flow.Options{Limits: limits, LimitLeaseFor: 30 * time.Second})
 	require.NoError(t, err)
 	admitted := make(chan struct{}, 10)
 	w := flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) {

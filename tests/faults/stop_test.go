@@ -330,7 +330,7 @@ func (o *outage) withEngine(t *testing.T, direct *mongo.Client, database string,
 	newEngine := func(client *mongo.Client) (*flow.Engine, *flow.Workflow[int, int]) {
 		store, err := mongostore.New(client, mongostore.Config{Database: database, OpTimeout: longTimeout, OutcomeTimeout: longTimeout})
 		require.NoError(t, err)
-		e, err := flow.New(store, flow.Options{Strict: true, StopTimeout: stopTimeout, LeaseFor: longTimeout})
+		e, err := flow.New(store, flow.Options{StopTimeout: stopTimeout, LeaseFor: longTimeout})
 		require.NoError(t, err)
 		return e, flow.Register(e, "w", o.workflow)
 	}

@@ -88,15 +88,17 @@ func streamDuringFault(t *testing.T, cluster *mongotest.Cluster, fault func()) {
 
 // readStreamTexts returns the values of the run "r", with "" for an item that discards others.
 func readStreamTexts(ctx context.Context, t *testing.T, e *flow.Engine, afterFirst func()) (texts []string) {
+	var first int64
 	for item, err := range e.Stream(ctx, "r", 0) {
 		var text string
 		if assert.NoError(t, err) && !item.Discard {
 			assert.NoError(t, item.Decode(&text)) //nolint:testifylint // not in the test's goroutine
 		}
 		if texts = append(texts, text); len(texts) == 1 {
+			first = item.Position
 			afterFirst()
 		}
-		assert.EqualValues(t, len(texts), item.Position)
+		assert.EqualValues(t, len(texts), item.Position-first+1)
 	}
 	return texts
 }

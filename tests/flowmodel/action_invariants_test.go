@@ -8,22 +8,62 @@ import (
 	"github.com/execstore/mongostore/flow"
 )
 
-// checkBlockedRun accepts only the documented reasons to block a run whose function has no bug.
-func (r *sagaRecord) checkBlockedRun(run mongostore.Summary) {
-	hasAction, mayHaveOpenAction := false, r.isDisturbed // a process may have stopped between a record and its first attempt
+// deployLedger has the versions of the code that a run has seen.
+type deployLedger struct {
+	versions     []int // that have called the function, and were not rolled back; the last one has done so most recently
+	rolledBackAt int   // the deploys up to this version use the last of versions instead
+	hasReplayed  bool  // since the latest check of a blocked run
+	// No code can continue a stranded run, so the test terminates it.
+	isStranded, isTerminated bool
+}
+
+func (r *sagaRecord) chooseVersion(deployed int) int {
+	r.hasReplayed = true
+	r.isStranded = false
+	if len(r.versions) == 0 || deployed > r.rolledBackAt {
+		r.versions = append(slices.DeleteFunc(r.versions, func(v int) bool { return v == deployed }), deployed)
+	}
+	return r.versions[len(r.versions)-1]
+}
+
+// rollBack gives a run that has missed a stored call its previous code. Some version must reach all calls, unless a former lease holder
+// has stored those of another version.
+func (r *sagaRecord) rollBack(deployed int) {
+	if len(r.versions) == 1 {
+		r.reportIf(!r.mayGetLateWrites || r.rolledBackAt == 0, "no version of the code reaches the stored calls")
+		r.isStranded = true
+		return
+	}
+	r.logf("the test rolls back v%d", r.versions[len(r.versions)-1])
+	r.versions = r.versions[:len(r.versions)-1]
+	r.rolledBackAt = deployed
+	r.service.counts["rollbacks"]++
+}
+
+// checkBlockedRun accepts only the documented reasons to block a run whose function has no bug. deployed is the latest version.
+func (r *sagaRecord) checkBlockedRun(run mongostore.Summary, deployed int) {
+	if !r.hasReplayed && !r.isUndoing { // an operation has changed the run, but its error is old
+		return
+	}
+	r.hasReplayed = false
+	mayHaveOpenAction := r.isDisturbed // a process may have stopped between a record and its first attempt
 	for _, e := range r.entries {
-		hasAction = hasAction || e.request.Round == r.round
 		mayHaveOpenAction = mayHaveOpenAction || !e.isKept && !e.do.isRejected
 	}
 	switch {
 	case strings.Contains(run.Outcome, missedCallMessage):
-		r.reportIf(true, "Strict has blocked unchanged code")
+		r.rollBack(deployed)
+		return
+	case strings.Contains(run.Outcome, unreachedKeptMessage): // TestRewindModel predicts this block exactly
+		r.reportIf(!r.repairs.hasExceptions, "the run is blocked for an exception that no rewind has made")
+		r.isStranded = true
+		return
 	case strings.Contains(run.Outcome, "succeeded without reaching"):
 		r.blockedBy = "blocked at success"
 	case strings.Contains(run.Outcome, "ContinueAsNew would forget"):
 		r.blockedBy = "blocked at ContinueAsNew"
-	default: // the dry run of a run without actions may need a signal
-		r.reportIf(hasAction || !r.isCancelled || !strings.Contains(run.Outcome, "wait for signal"), "the run is blocked without a bug")
+	default:
+		r.reportIf(true, "the run is blocked without a bug")
 		return
 	}
 	r.reportIf(r.isCancelled, "an open action blocks a cancelled run")
@@ -33,12 +73,20 @@ func (r *sagaRecord) checkBlockedRun(run mongostore.Summary) {
 // checkFinishedRun checks the promise of actions. reached is the result of a run that is DONE.
 func (r *sagaRecord) checkFinishedRun(d *flow.Description, reached []string) {
 	counts, status := r.service.counts, d.Summary.Status
+	if r.isTerminated {
+		counts["terminated"]++
+		return
+	}
 	counts[status]++
+	r.countIf(len(r.versions) > 1, "runs that several versions have executed")
 	if r.blockedBy != "" {
 		counts[r.blockedBy]++
 	}
-	r.reportIf(!r.isCancelled && status == "CANCELLED", "the run is CANCELLED without Cancel")
-	r.reportIf(!r.isCancelled && status == "DONE" && r.isUndoing, "a successful run has undone an action without Cancel")
+	// A child is attached if its parent has an open action. A crash can hide its start from the parent, which then ends without it.
+	parent := r.service.runs[d.Summary.ParentID]
+	mayBeCancelled := r.isCancelled || parent != nil && (parent.isCancelled || parent.isTerminated || parent.isDisturbed)
+	r.reportIf(!mayBeCancelled && status == "CANCELLED", "the run is CANCELLED without Cancel")
+	r.reportIf(!mayBeCancelled && status == "DONE" && r.isUndoing, "a successful run has undone an action without Cancel")
 	described := map[string]flow.ActionInfo{}
 	for _, action := range d.Actions {
 		described[action.Step] = action

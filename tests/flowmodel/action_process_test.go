@@ -35,7 +35,7 @@ func (s *actionScenario) newSagaProcess() *sagaProcess {
 	ctx, stop := context.WithCancel(s.enginesCtx)
 	p := &sagaProcess{number: s.processCount, scenario: s, service: s.service, ctx: ctx, gate: newGate(), frozen: make(chan struct{})}
 	client := s.server.Client(s.t, options.Client().SetMonitor(p.gate.monitor()))
-	cfg := mongostore.Config{Database: s.db, Clock: s.clock, OpTimeout: mongotest.Timeout, OutcomeTimeout: mongotest.Timeout}
+	cfg := mongostore.Config{Database: s.db, Clock: s.clock, Codec: s.codec, OpTimeout: mongotest.Timeout, OutcomeTimeout: mongotest.Timeout}
 	store, err := mongostore.New(client, cfg)
 	s.requireNoError(err)
 	s.t.Cleanup(func() {
@@ -45,7 +45,7 @@ func (s *actionScenario) newSagaProcess() *sagaProcess {
 	})
 	p.engine, err = flow.New(store, flow.Options{
 		Workers: 16, LeaseFor: leaseFor, Retention: 1000 * time.Hour, StopTimeout: time.Millisecond, StuckAfter: -1, Interceptor: p.intercept,
-		Step: flow.StepOptions{Backoff: func(int) time.Duration { return retryDelay }}, Strict: s.isStrict,
+		Step: flow.StepOptions{Backoff: func(int) time.Duration { return retryDelay }},
 	})
 	s.requireNoError(err)
 	p.workflow, p.actions = flow.Register(p.engine, "saga", p.interpret), map[string]*flow.Action[actionRequest, int]{}

@@ -32,6 +32,7 @@ type statement struct {
 	variant        int  // selects the registered action, the duration, or the limit of a Map
 	ignoresFailure bool // but never ErrCancelled
 	branches       [][]statement
+	input          string // how a deploy has changed the input of an order's action; see inputChanges
 }
 
 func (st statement) String() string {
@@ -60,13 +61,24 @@ type sagaGenerator struct {
 	usedNames map[string]bool
 }
 
-func generateSaga(d dice, in sagaInput) []statement {
+// generateSaga returns a version of a run's function. Most versions begin with some statements of the previous one, so that a run may
+// continue with them.
+func generateSaga(seed uint64, version int, id string, in sagaInput) []statement {
+	d := diceFor(seed, version, id, in.Round)
+	var code []statement
+	if version > 0 && d.chance(75) {
+		previous := generateSaga(seed, version-1, id, in)
+		code = previous[:1+d.IntN(len(previous)-1)]
+	}
 	g := sagaGenerator{d, in, map[string]bool{"child0": in.IsChild}}
+	for _, name := range namesIn(code) {
+		g.usedNames[name] = true
+	}
 	last := pick(d, "return", "return", "reject", "reject", "continue")
 	if last == "continue" && in.Round > 0 {
 		last = "return"
 	}
-	return append(g.generate(2+d.IntN(4), ""), statement{kind: last, name: last})
+	return slices.Concat(code, g.generate(max(2+d.IntN(4)-len(code), 0), ""), []statement{{kind: last, name: last}})
 }
 
 // generate returns n statements. item is the suffix of the names inside a Map.
@@ -113,11 +125,10 @@ type sagaReplay struct {
 
 // interpret is the function of every run. Its result lists the successful actions that it has reached.
 func (p *sagaProcess) interpret(c *flow.Context, in sagaInput) ([]string, error) {
-	d := diceFor(p.service.seed, p.version, c.RunID(), in.Round)
-	code := generateSaga(d, in)
-	p.service.beginFunction(p, c.RunID(), in.Round, code)
+	c.ExpectSignals("wait0", "wait1")
+	version, code := p.service.beginFunction(p, c.RunID(), in)
 	passed, err := sagaReplay{p, in}.runBranch(c, code)
-	if errors.Is(err, flow.ErrCancelled) && d.chance(15) {
+	if errors.Is(err, flow.ErrCancelled) && diceFor(p.service.seed, version, c.RunID()).chance(15) {
 		return passed, nil
 	}
 	return passed, err
@@ -157,9 +168,15 @@ func (x sagaReplay) runCall(c *flow.Context, st statement) (passed []string, err
 	switch st.kind {
 	case "action":
 		request := x.service.newRequest(x.sagaProcess, c.RunID(), name, x.Round, registeredActions[st.variant])
+		action := x.actions[request.Action]
+		stored, hasBegun := action.StoredInput(c, name)
+		if hasBegun {
+			request = stored
+		}
 		var result int
-		if result, err = x.actions[request.Action].Do(c, name, request); result != 0 { // a dry run guesses 0
-			return x.service.checkResult(request, result), err
+		result, err = action.Do(c, name, request)
+		if err == nil {
+			return x.service.checkResult(request, result), nil
 		}
 	case "step":
 		err = flow.Do(c, name, func(ctx context.Context) error {

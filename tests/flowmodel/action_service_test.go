@@ -31,6 +31,7 @@ type sagaRecord struct {
 	stepCalls int
 	lines     []string
 	repairs   repairLedger
+	deployLedger
 
 	lastProcess            *sagaProcess
 	isCancelled, isUndoing bool
@@ -39,7 +40,7 @@ type sagaRecord struct {
 	isDisturbed, mayGetLateWrites bool
 }
 
-// actionRequest is the input of an action. It differs in each replay, so only a stored input can be repeated.
+// actionRequest is the input of an action. It differs in each replay, so the function must pass the result of StoredInput.
 type actionRequest struct {
 	Run, Step, Action     string
 	Round, ReachedAt      int
@@ -93,13 +94,18 @@ func (r *sagaRecord) reportIf(isViolated bool, format string, args ...any) {
 // maxLinesPerRun is far more than any run logs.
 const maxLinesPerRun = 1000
 
-func (s *sagaService) beginFunction(p *sagaProcess, id string, round int, code []statement) {
+// beginFunction returns the code of p for the run, unless the run has been rolled back since that code was deployed.
+func (s *sagaService) beginFunction(p *sagaProcess, id string, in sagaInput) (version int, code []statement) {
 	s.update(id, func(r *sagaRecord) {
-		r.logf("%s replays round %d: %v", p, round, code)
+		version = r.chooseVersion(p.version)
+		code = generateSaga(s.seed, version, id, in)
+		r.logf("%s replays round %d with v%d: %v", p, in.Round, version, code)
 		r.reportIf(len(r.lines) > maxLinesPerRun, "the function is replayed endlessly")
 		r.reportIf(r.isUndoing && !p.wasFrozen(), "the function was called after an undo")
-		r.round, r.lastProcess = max(r.round, round), p
+		r.round = max(r.round, in.Round)
+		r.lastProcess = p
 	})
+	return version, code
 }
 
 func (s *sagaService) newRequest(p *sagaProcess, id, step string, round int, action string) (request actionRequest) {
@@ -131,13 +137,12 @@ func (s *sagaService) beginKeep(p *sagaProcess, id string, steps []string) {
 	})
 }
 
-// endKeep leaves cancelled runs to confirmKeep, because their function cannot tell a dry run from a real replay.
+// endKeep leaves the verdict to confirmKeep, because the function cannot tell a dry run from a real replay.
 func (s *sagaService) endKeep(p *sagaProcess, id string, steps []string) {
 	s.update(id, func(r *sagaRecord) {
 		r.logf("%s returns from Keep", p)
 		for _, step := range steps {
-			e := r.entries[step]
-			e.unreturnedKeeps, e.isKept = e.unreturnedKeeps-1, e.isKept || !r.isCancelled
+			r.entries[step].unreturnedKeeps--
 		}
 	})
 }

@@ -6,11 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
-
-	"github.com/stretchr/testify/assert"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -23,37 +20,25 @@ const (
 	wavesPerScenario, runsPerWave = 5, 10
 )
 
-// TestActionModel checks that each effect of an action is either kept or undone once, although each deploy gives every run an unrelated
-// function.
+// TestActionModel checks that each effect of an action is either kept or undone once, although each deploy replaces the function of
+// every run from a random call on. A run that a deploy has blocked is rolled back.
 func TestActionModel(t *testing.T) {
 	runActionScenarios(t, defaultActionScenarios, func(*actionScenario, uint64) {},
 		"deploys", "kills", "stalls", "cancellations", "lost replies", "calls repeated after a kill or stall", "DONE", "FAILED", "CANCELLED",
-		"actions kept", "actions undone", "actions failed", "blocked at success", "blocked at ContinueAsNew")
+		"actions kept", "actions undone", "actions failed", "rollbacks", "runs that several versions have executed",
+		"blocked at ContinueAsNew")
 }
 
 // runActionScenarios logs the counts of all events. It requires the given events, unless fewer scenarios than the default have run.
 func runActionScenarios(t *testing.T, defaultCount int, configure func(s *actionScenario, index uint64), events ...string) {
 	mongotest.SkipIfShort(t, "sends many commands")
-	var mu sync.Mutex
-	totals := map[string]int{}
+	totals := newEventCounts()
 	runScenarios(t, defaultCount, func(t *testing.T, server *mongotest.Server, seed, index uint64) *actionScenario {
-		s := newActionScenario(t, server, seed, index, func(event string, n int) {
-			mu.Lock()
-			defer mu.Unlock()
-			totals[event] += n
-		})
+		s := newActionScenario(t, server, seed, index, totals)
 		configure(s, index)
 		return s
 	})
-	for _, event := range slices.Sorted(maps.Keys(totals)) {
-		t.Logf("%6d %s", totals[event], event)
-	}
-	if totals["runs"] < defaultCount*wavesPerScenario*runsPerWave {
-		return
-	}
-	for _, event := range events {
-		assert.Positive(t, totals[event], event)
-	}
+	totals.check(t, defaultCount, events...)
 }
 
 type actionScenario struct {
@@ -64,13 +49,14 @@ type actionScenario struct {
 	idle         [2]*sagaProcess // two, so that cached histories become outdated; nil until needed
 	processCount int
 	drains       int
-	addToTotal   func(event string, n int)
+	totals       *eventCounts
 
 	hasRepairs, hasFixedCode bool
 }
 
-func newActionScenario(t *testing.T, server *mongotest.Server, seed, index uint64, addToTotal func(string, int)) *actionScenario {
-	s := &actionScenario{scenario: newEmptyScenario(t, server, seed, index, theme{}), addToTotal: addToTotal}
+func newActionScenario(t *testing.T, server *mongotest.Server, seed, index uint64, totals *eventCounts) *actionScenario {
+	s := &actionScenario{scenario: newEmptyScenario(t, server, seed, index, theme{}), totals: totals}
+	s.codec = codecOfScenario(t, index)
 	s.service = &sagaService{seed: s.Uint64(), runs: map[string]*sagaRecord{}, keys: map[string]bool{}, counts: map[string]int{}}
 	s.setUpDatabase(seed, index)
 	s.enginesCtx, s.service.stopEngines = context.WithCancel(s.ctx)
@@ -108,10 +94,11 @@ func (s *actionScenario) run() {
 	s.service.mu.Lock()
 	defer s.service.mu.Unlock()
 	for event, n := range s.service.counts {
-		s.addToTotal(event, n)
+		s.totals.add(event, n)
 	}
-	s.addToTotal("runs", s.starts)
-	s.addToTotal("children", len(s.runs)-s.starts)
+	s.totals.count(scenarioEvent)
+	s.totals.add("runs", s.starts)
+	s.totals.add("children", len(s.runs)-s.starts)
 }
 
 func (s *actionScenario) startWave() {
@@ -134,10 +121,14 @@ func (s *actionScenario) deployNewFunctions() {
 	s.service.count("deploys")
 }
 
-// signalAndCancel cancels the given percentage of the unfinished runs, and half of the blocked ones.
+// signalAndCancel cancels the given percentage of the unfinished runs, and half of the blocked ones. It terminates those that no version of
+// the code can continue.
 func (s *actionScenario) signalAndCancel(percent int) {
 	for _, id := range s.selectRuns(isUnfinished) {
 		run := s.runs[id]
+		if s.terminateIfStranded(id) {
+			continue
+		}
 		d := diceFor(s.service.seed, id, s.drains)
 		if waitsForSignal(run) && d.chance(40) {
 			name := fmt.Sprint("wait", d.IntN(namesPerKind["wait"]))
@@ -148,6 +139,18 @@ func (s *actionScenario) signalAndCancel(percent int) {
 			s.cancelOnce(id)
 		}
 	}
+}
+
+func (s *actionScenario) terminateIfStranded(id string) (isTerminated bool) {
+	s.service.update(id, func(r *sagaRecord) {
+		isTerminated = r.isStranded && s.runs[id].ActivePath == blocked
+		if isTerminated {
+			r.logf("terminate")
+			r.isTerminated = true
+			s.requireNoError(s.operator.Terminate(s.ctx, id, ""))
+		}
+	})
+	return isTerminated
 }
 
 // cancelOnce never repeats a cancellation, because that could hide the loss of the first.
@@ -262,7 +265,7 @@ func (s *actionScenario) listRuns() {
 		}
 		s.service.update(run.ID, func(r *sagaRecord) {
 			if r.logf("  the run is %s %s %q", run.Status, run.ActivePath, run.Outcome); isSuspended(run) && run.ActivePath == blocked {
-				r.checkBlockedRun(run)
+				r.checkBlockedRun(run, s.version)
 			}
 		})
 	}

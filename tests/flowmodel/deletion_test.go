@@ -29,6 +29,7 @@ type deletionScenario struct {
 	workflow   *flow.Workflow[family, int]
 	unchecked  map[string]family // by root ID
 	streamEnds map[string]int64  // by root ID: the number of items since its last deletion
+	itemsRead  map[string]int64  // by root ID: how many of those the reader has received
 	positions  map[string]int64  // by root ID: the position of a reader that knows nothing of deletions
 
 	mu      sync.Mutex
@@ -38,6 +39,7 @@ type deletionScenario struct {
 func newDeletionScenario(t *testing.T, server *mongotest.Server, seed, index uint64) *deletionScenario {
 	s := &deletionScenario{
 		scenario:  newEmptyScenario(t, server, seed, index, theme{name: "deletions"}),
+		itemsRead: map[string]int64{},
 		unchecked: map[string]family{}, streamEnds: map[string]int64{}, positions: map[string]int64{}, effects: map[int]int{},
 	}
 	s.register = func(p *process) { s.registerOn(p.engine) }
@@ -98,6 +100,7 @@ func (s *deletionScenario) startFamily(id string, in family) {
 	s.journal.logf("start %s with %+v", id, in)
 	if _, err := s.operator.Store().Inspect(s.ctx, id); errors.Is(err, mongostore.ErrNotFound) {
 		s.streamEnds[id] = 0
+		s.itemsRead[id] = 0
 	}
 	_, err := s.workflow.Start(s.ctx, id, in, flow.StartOptions{Rerun: true})
 	s.requireNoError(err)
@@ -107,7 +110,7 @@ func (s *deletionScenario) startFamily(id string, in family) {
 func (s *deletionScenario) checkAndDeleteFinishedRuns() {
 	for run, err := range s.operator.Store().All(s.ctx, mongostore.ListOptions{}) {
 		if s.requireNoError(err); isUnfinished(run) {
-			require.NotContains(s.t, run.Outcome, missedCallMessage, run.ID)
+			require.NotEqual(s.t, blocked, run.ActivePath, "%s: %s", run.ID, run.Outcome)
 			continue
 		}
 		require.Equal(s.t, "DONE", run.Status, "%s: %s", run.ID, run.Outcome)
@@ -131,14 +134,18 @@ func (s *deletionScenario) checkFamily(id string, in family) {
 	require.Equal(s.t, in.Rounds*(in.Depth+1), s.effects[token], "the effects of %s", id)
 
 	s.streamEnds[id] += int64(in.Rounds)
-	for item, err := range s.operator.Stream(s.ctx, id, s.positions[id]) {
-		if s.positions[id] > s.streamEnds[id] {
-			require.ErrorIs(s.t, err, flow.ErrItemsExpired)
-			s.positions[id] = 0
-			return
+	if s.positions[id] != 0 && s.itemsRead[id] == 0 { // the position is from a deleted run
+		var err error
+		for _, err = range s.operator.Stream(s.ctx, id, s.positions[id]) {
+			break
 		}
+		require.ErrorIs(s.t, err, flow.ErrItemsExpired)
+		s.positions[id] = 0
+	}
+	for item, err := range s.operator.Stream(s.ctx, id, s.positions[id]) {
 		s.requireNoError(err)
 		s.positions[id] = item.Position
+		s.itemsRead[id]++
 	}
-	require.Equal(s.t, s.streamEnds[id], s.positions[id], "the reader of %s", id)
+	require.Equal(s.t, s.streamEnds[id], s.itemsRead[id], "the reader of %s", id)
 }

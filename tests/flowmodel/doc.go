@@ -11,10 +11,10 @@
 // It checks that:
 //
 //   - each transaction is applied once, and no engine repeats a step whose checkpoint it could have read
-//   - each stored charge is kept or refunded, unless the run was terminated or a call that a deploy added has failed
+//   - each stored charge is kept or refunded, unless the run was terminated
 //   - no run waits for something that has happened, and a late signal never wins
-//   - a step that no engine can have begun is not executed after Cancel, unless a deploy has changed the calls;
-//     see docs/without-strict.md#cancellation-after-a-deploy
+//   - a step that no engine can have begun is not executed after Cancel
+//   - only a deploy or an unreadable signal blocks a run, and the run finishes after a fix with HasCall, or after DiscardSignals
 //
 // TestModelWithLimits adds tickets to most runs and steps, and changes tickets and quotas. It checks that the overlap and the starts,
 // measured inside the runs and steps, keep to the quotas, that no function is called without its run's slot, and that no holder remains.
@@ -31,13 +31,15 @@
 //
 // # Actions and repairs
 //
-// TestActionModel has 8 scenarios of 50 runs by default, and gives each run an unrelated function at each deploy. It cancels runs, and
-// kills or stalls engines at writes and inside the do and undo functions. The actions call a fake idempotent service, which fails,
-// rejects requests and loses replies. Using the ledger of that service, the test checks that:
+// TestActionModel has 8 scenarios of 50 runs by default. Each deploy replaces the function of each run from a random call on, and the test
+// rolls back the runs that this blocks. It cancels runs, and kills or stalls engines at writes and inside the do and undo functions. The
+// actions call a fake idempotent service, which fails, rejects requests and loses replies. Using the ledger of that service, the test
+// checks that:
 //
 //   - each effect is either kept or undone once, newest first, with its stored input and its real result, and Describe agrees
 //   - no lease holder calls the function after an undo, repeats a call after its checkpoint, or records an action after Cancel
 //   - every run finishes, although a run that an open action blocks does so only after Cancel
+//   - some version of the code can continue each run, unless a stalled engine has stored a call of another version
 //
 // TestRepairModel has 4 such scenarios by default. It also rewinds the runs, with random exceptions, and resolves their steps, even
 // while a former lease holder is stalled. Half of its runs have steps instead of actions, and half of its scenarios have no deploys. It
@@ -47,11 +49,18 @@
 //   - no lease holder attempts a kept or resolved step, or uses an idempotency key from before a rewind
 //   - a refused or repeated repair changes no document
 //
-// # Strict runs
+// # Blocked runs
 //
-// The tests whose names begin with TestStrict set Options.Strict. TestStrictDeploys changes one call of each run, and compares the
-// verdicts with an oracle. TestStrictGuardModel does so for GuardSignals. The others repeat the models above with unchanged or versioned
-// code, which must never diverge.
+// Three models have no faults, so an oracle can predict exactly which runs are blocked. The oracles use the documented rules, and nothing
+// that the engine reports. Each test logs how often its oracle gave each verdict, and fails if a verdict is missing.
+//
+//   - TestDeployModel changes one call of each run. The run is blocked if that hides a stored call, or changes the input of an action
+//     that has begun.
+//   - TestRewindModel rewinds runs with exceptions. A run is blocked if it fails before it has reached a kept step or child.
+//   - TestSignalModel sends misspelt and malformed signals. A run is blocked if an unreadable or unexpected signal holds a wait.
+//
+// Half of the scenarios of these models, of TestActionModel and of TestRepairModel use an encrypting codec.
+// TestBlocksSurviveACrashAtEachWrite adds crashes to one example each of a changed input, a kept step, and the two kinds of signals.
 //
 // # Scenarios and seeds
 //

@@ -23,6 +23,7 @@ const (
 
 const (
 	codeVersions = 3               // deploys cycle through them
+	fixedVersion = -1              // see scenario.hasFix
 	longestWait  = 3 * time.Minute // short, because each hour costs a purge in every engine
 	loopItems    = 104
 	largeResult  = 6 << 10 // three of them make an engine cache the history
@@ -62,6 +63,17 @@ type call struct {
 
 func (c *call) isOptional() bool { return strings.HasPrefix(c.name, optionalPrefix) }
 
+// storedName returns the argument of HasCall for an optional call.
+func (c *call) storedName() string {
+	switch c.kind {
+	case kindWait:
+		return c.checkpoint
+	case kindSleep:
+		return "sleep " + c.name
+	}
+	return "step " + c.name
+}
+
 // program is all the code of a scenario.
 type program struct {
 	workflows []*workflow // by index; includes the children
@@ -71,6 +83,15 @@ type program struct {
 	limits map[string]flow.Limit
 	// deploysOnlyTickets keeps the calls of the first version, so that the invariants make no exception for deploys.
 	deploysOnlyTickets bool
+}
+
+func (p program) signalNames() (names []string) {
+	for _, c := range p.calls {
+		if c.signal != "" {
+			names = append(names, c.signal)
+		}
+	}
+	return append(names, sharedSignal)
 }
 
 type generator struct {
@@ -128,7 +149,7 @@ func (g *generator) generateWaitingOrder() []*call {
 	return []*call{g.generateOptionalCall(), g.generateAddedStep(), g.generateStep(kindCharge, ""), g.generateCall(kindSleep, "", 0)}
 }
 
-// generateSlowChild returns a child beside a short sleep. If a deploy adds the broken step, the parent fails when the
+// generateSlowChild returns a child beside a short sleep. If a deploy adds the broken step, the parent is blocked when the
 // sleep ends, and so before its child has finished.
 func (g *generator) generateSlowChild() []*call {
 	broken, child := g.generateAddedStep().failOnce(), g.generateCall(kindChild, "", 1)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -24,7 +23,7 @@ type input struct {
 	Name string
 }
 
-// receipt is the result of a step. Token identifies the attempt, and is zero only in a dry run.
+// receipt is the result of a step. Token identifies the attempt.
 type receipt struct {
 	Token   int
 	Padding string
@@ -37,8 +36,6 @@ const (
 	retryDelay      = 10 * time.Second
 )
 
-var errDryRun = errors.New("a call returned the zero value of a dry run")
-
 // execution is one call of a workflow function.
 type execution struct {
 	input
@@ -49,12 +46,7 @@ type execution struct {
 	runID    string
 	// The versions of the code's calls and of their tickets.
 	version, ticketVersion int
-	isDryRun               atomic.Bool
 	continuesAsNew         bool
-
-	// The journal guards these fields.
-	guesses    guesses
-	extraCalls []*call // the calls that it has reached, and may make in spite of a cancellation
 
 	mu      sync.Mutex
 	charges []string
@@ -68,7 +60,9 @@ func (p *process) interpret(c *flow.Context, in input) (string, error) {
 	if !x.scenario.program.deploysOnlyTickets {
 		x.version = p.version
 	}
-	x.guesses.returnedAt = map[*call]int{}
+	if x.scenario.hasFix {
+		x.version = fixedVersion
+	}
 	x.record = x.scenario.journal.beginExecution(x)
 	x.enterRunSlot()
 	result, err := x.runWorkflow(c)
@@ -78,16 +72,11 @@ func (p *process) interpret(c *flow.Context, in input) (string, error) {
 
 func (x *execution) runWorkflow(c *flow.Context) (string, error) {
 	in := x.input
+	c.ExpectSignals(x.scenario.program.signalNames()...) // a late signal stays unread, also in the next round
 	c.SetLabel(roundLabel, fmt.Sprint(in.Round))
 	w := x.scenario.program.workflows[in.Workflow]
 	err := x.runCalls(c, w.calls)
-	failsOnGuess := x.isDryRun.Load() && err == nil && w.index%2 == 0 // half of the workflows fail on a zero value
-	if x.isDryRun.Load() {
-		x.scenario.journal.endDryRun(x, failsOnGuess || err != nil && !errors.Is(err, flow.ErrCancelled))
-	}
 	switch children, onlyStepErrors := failedChildren(err); {
-	case failsOnGuess:
-		return "", errDryRun
 	case err == nil && in.Round+1 < w.rounds:
 		in.Round, x.continuesAsNew = in.Round+1, true
 		return "", flow.ContinueAsNew(in)
@@ -131,7 +120,7 @@ func failedChildren(err error) (ids []string, onlyStepErrors bool) {
 
 func (x *execution) runCalls(c *flow.Context, calls []*call) error {
 	for _, call := range calls {
-		if call.absentIn[x.version] {
+		if !x.makesCall(c, call) {
 			continue
 		}
 		err := x.runCall(c, call)
@@ -142,23 +131,27 @@ func (x *execution) runCalls(c *flow.Context, calls []*call) error {
 	return nil
 }
 
+func (x *execution) makesCall(c *flow.Context, st *call) bool {
+	if x.version != fixedVersion {
+		return !st.absentIn[x.version]
+	}
+	return !st.isOptional() || c.HasCall(st.storedName())
+}
+
 func (x *execution) runCall(c *flow.Context, st *call) error {
 	j := x.scenario.journal
 	switch st.kind {
 	case kindSleep:
 		return flow.Sleep(c, st.name, st.duration)
 	case kindWait:
-		position := j.reachCall(x, st)
 		token, err := flow.WaitForSignal[int](c, st.signal, st.duration)
-		j.noteResult(x, st, position, token == 0, err)
 		j.endWait(x, st, token, err)
 		return err
 	case kindChild:
 		id := fmt.Sprintf("%s.%d/%s", x.Name, x.Round, st.name)
-		position := j.reachCall(x, st)
-		j.reachChild(x, st, id)
+		j.reachChild(x, id)
 		name, err := flow.RunChild(c, x.process.workflow, id, input{Workflow: st.child.index, Name: id})
-		if j.noteResult(x, st, position, name == "", err); name != "" && name != id {
+		if err == nil && name != id {
 			j.reportViolation("child %s returned the result of %s", id, name)
 		}
 		return err
@@ -177,7 +170,7 @@ func (x *execution) runStep(c *flow.Context, st *call) error {
 	if st.kind == kindTransaction {
 		run = flow.Transaction[receipt]
 	}
-	reachedAt, position := x.scenario.clock.Now(), x.scenario.journal.reachCall(x, st)
+	reachedAt := x.scenario.clock.Now()
 	opts := flow.StepOptions{IgnoreCancel: st.ignoresCancel, Backoff: func(int) time.Duration { return retryDelay }}
 	opts.MayRepeatAfterCrash, opts.Ticket = x.scenario.mayRepeat(st), st.tickets[x.ticketVersion]
 	returnsEarly := opts.MayRepeatAfterCrash && st.kind != kindTransaction && opts.Ticket.Limit == ""
@@ -188,7 +181,6 @@ func (x *execution) runStep(c *flow.Context, st *call) error {
 		}
 		return x.attemptStep(ctx, st, reachedAt)
 	}, opts)
-	x.scenario.journal.noteResult(x, st, position, r.Token == 0, err)
 	if err == nil && returnsEarly && wasAttempted {
 		x.addQueuedResult(r.Token)
 	} else {

@@ -1,9 +1,7 @@
 package flowmodel
 
 import (
-	"path"
 	"slices"
-	"strconv"
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -22,20 +20,15 @@ func (s *scenario) checkListedRun(run mongostore.Summary) {
 		j.reportIf(r.mustNotStart && !r.wasListed, "a child that no engine can have started was started after Cancel: %s", name)
 		j.reportIf(r.terminated.position > 0 && run.Status != "FAILED", "a terminated run is %s: %s", run.Status, name)
 		j.reportIf(r.cancelled.position == 0 && run.Status == "CANCELLED", "a run is CANCELLED without Cancel: %s", name)
-		j.reportIf(strings.Contains(run.Outcome, errDryRun.Error()), "the outcome of a dry run was stored: %s", name)
-		j.reportIf(s.isStrict && run.ActivePath == blocked, "unchanged code has blocked %s: %s", name, run.Outcome)
-		needsDescription = r.terminated.position == 0 && r.checkedVersion != run.Version
+		j.reportIf(run.ActivePath == blocked && !r.mayBeBlockedBy(run.Outcome), "%s is blocked without a cause: %s", name, run.Outcome)
+		needsDescription = isFinished(run) && r.terminated.position == 0 && r.checkedVersion != run.Version
 		r.wasListed, r.checkedVersion = true, run.Version
 	})
 	if !needsDescription {
 		return
 	}
 	d := s.describe(run.ID)
-	j.update(name, func(r *runRecord) {
-		if r.noteStoredCalls(d); isFinished(run) {
-			s.checkCharges(name, r, d)
-		}
-	})
+	j.update(name, func(r *runRecord) { s.checkCharges(name, r, d) })
 }
 
 // checkCharges requires that a finished run has either kept or refunded each stored charge.
@@ -48,8 +41,6 @@ func (s *scenario) checkCharges(name string, r *runRecord, d *flow.Description) 
 		}
 	}
 	keepsCharges := run.Status == "DONE" || strings.HasPrefix(run.Outcome, resumablePrefix)
-	// The error path of an added call does not know the charges after it.
-	addedCallFailed := r.hasSeenDeploy() && strings.Contains(run.Outcome, `step "`+optionalPrefix)
 	for charge, cp := range results {
 		if !strings.HasPrefix(charge, string(kindCharge)) {
 			continue
@@ -59,9 +50,8 @@ func (s *scenario) checkCharges(name string, r *runRecord, d *flow.Description) 
 		// An engine with other code may have stored the charge after it had lost the run.
 		mayBeLate := r.hasSeenDeploy() && j.attempts[stored.Token].execution.session.hasStalled.Load()
 		_, isRefunded := results[refundPrefix+charge]
-		j.reportIf(!keepsCharges && !isRefunded && !addedCallFailed && !mayBeLate, "%s is %s, but did not refund %s", name, run.Status, charge)
-		// A deploy can remove the call whose error caused the refund.
-		j.reportIf(keepsCharges && isRefunded && !r.hasSeenDeploy(), "%s has both kept and refunded %s", name, charge)
+		j.reportIf(!keepsCharges && !isRefunded && !mayBeLate, "%s is %s, but did not refund %s", name, run.Status, charge)
+		j.reportIf(keepsCharges && isRefunded, "%s has both kept and refunded %s", name, charge)
 	}
 }
 
@@ -71,7 +61,7 @@ func callNameOf(name string) string { return name[strings.LastIndex(name, " ")+1
 // checkSuspendedRuns requires that no run waits for something that has happened. An engine has just drained.
 func (s *scenario) checkSuspendedRuns() {
 	for _, id := range s.selectRuns(func(run mongostore.Summary) bool { return isSuspended(run) && !isPaused(run) }) {
-		if s.isBlockedByAddedWait(id) || s.isBlockedByExtraWait(id) || s.isBlockedByExtraPayment(id) {
+		if s.runs[id].ActivePath == blocked { // checkListedRun has checked the cause
 			continue
 		}
 		s.checkWaitsForSlots(id)
@@ -84,50 +74,17 @@ func (s *scenario) checkSuspendedRuns() {
 	s.stopIfViolated()
 }
 
-// isBlockedByAddedWait reports whether a cancelled run is blocked, until its next retry, by a wait for a signal that a
-// deploy has added.
-func (s *scenario) isBlockedByAddedWait(id string) (isBlocked bool) {
-	if run := s.runs[id]; run.ActivePath == blocked && strings.Contains(run.Outcome, `wait for signal "`+optionalPrefix) {
-		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.cancelled.position > 0 && r.hasSeenDeploy() })
-	}
-	return isBlocked
-}
-
-// isBlockedByExtraWait is like isBlockedByAddedWait, for a wait that was the last guess of a failed dry run.
-func (s *scenario) isBlockedByExtraWait(id string) (isBlocked bool) {
-	if run := s.runs[id]; run.ActivePath == blocked {
-		isCause := func(c *call) bool {
-			return c.kind == kindWait && strings.Contains(run.Outcome, "wait for signal "+strconv.Quote(c.signal))
-		}
-		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.hasExtraCall(isCause) })
-	}
-	return isBlocked
-}
-
-// isBlockedByExtraPayment reports whether a cancelled run is rightly blocked, because its search for removed calls would begin a payment.
-func (s *scenario) isBlockedByExtraPayment(id string) (isBlocked bool) {
-	_, name, _ := strings.Cut(s.runs[id].Outcome, `would begin the payment "`)
-	name, _, _ = strings.Cut(name, `"`)
-	if c := s.program.calls[name]; c != nil && s.runs[id].ActivePath == blocked { // a refund is not among those calls
-		s.journal.update(s.nameOf(id), func(r *runRecord) { isBlocked = r.cancelled.position > 0 && r.latest.mayRefusePayment(c) })
-	}
-	return isBlocked
-}
-
 // missedEvent describes the event that should have ended a pending call, or returns "".
 func (s *scenario) missedEvent(run mongostore.Summary, pending flow.Pending) (event string) {
 	if runformat.IsLimitCall(pending.Name) {
 		return "" // see checkWaitsForSlots
 	}
-	if pending.Name == blocked {
-		return "its workflow has no bug: " + pending.Error
-	}
 	if !pending.Until.IsZero() && !pending.Until.After(s.clock.Now()) {
 		return "its deadline has passed"
 	}
 	if id := callNameOf(pending.Name); isChildID(id) {
-		if !slices.Contains(strings.Split(run.ActivePath, ", "), pending.Name) {
-			return "" // an added call precedes it
+		if isQueued(run) {
+			return "" // a resumed run reopens its children once it has its slot
 		}
 		if child, exists := s.runs[id]; !exists || isFinished(child) && !isPaused(child) && !s.isDelayed(id) {
 			return "the child has finished"
@@ -137,19 +94,16 @@ func (s *scenario) missedEvent(run mongostore.Summary, pending flow.Pending) (ev
 		if slices.ContainsFunc(r.signals, func(sent *sentSignal) bool { return !sent.isRead && sent.name == signalOf(pending) }) {
 			event = "the signal has come"
 		}
-		if r.cancelled.position > 0 && !s.mayOutlastCancel(r, pending) {
+		if r.cancelled.position > 0 && !s.ignoresCancel(pending.Name) {
 			event = "it was cancelled"
 		}
 	})
 	return event
 }
 
-// mayOutlastCancel is true for a step with IgnoreCancel, for an added step, which may precede a stored checkpoint, and for
-// a step or a child that is an extra call.
-func (s *scenario) mayOutlastCancel(r *runRecord, pending flow.Pending) bool {
-	c := s.program.calls[path.Base(callNameOf(pending.Name))] // the ID of a child ends with the name of its call
-	isPending := func(extra *call) bool { return extra == c }
-	return c != nil && (c.ignoresCancel || c.isOptional() && c.kind != kindSleep && r.hasSeenDeploy() || r.hasExtraCall(isPending))
+func (s *scenario) ignoresCancel(pendingCall string) bool {
+	c := s.program.calls[callNameOf(pendingCall)]
+	return c != nil && c.ignoresCancel
 }
 
 // isDelayed reports whether a lease or the backoff after an interrupted lease may keep engines from a run.

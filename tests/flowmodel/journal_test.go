@@ -3,7 +3,6 @@ package flowmodel
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -44,16 +43,15 @@ type runRecord struct {
 	versions                      map[int]bool // of the code that has executed the run
 	// isDisturbed means that an engine has stalled or shut down while it held the run, so that other engines cannot know
 	// which steps have begun.
-	isDisturbed    bool
-	firstStored    int // the position of the first result
-	wasListed      bool
-	mustNotStart   bool // a child whose parent was cancelled before it reached the call
-	isExtraCall    bool // a child that its parent may start in spite of a cancellation
-	checkedVersion int64
-	latest         *execution
-	steps          map[callID]*stepRecord
-	signals        []*sentSignal // only those that decode
-	dryRunRecord
+	isDisturbed     bool
+	firstStored     int // the position of the first result
+	wasListed       bool
+	mustNotStart    bool // a child whose parent was cancelled before it reached the call
+	checkedVersion  int64
+	latest          *execution
+	steps           map[callID]*stepRecord
+	signals         []*sentSignal // except those that the test has discarded
+	unreadableNames []string      // of the signals that do not decode, including discarded ones
 	slotRecord
 }
 
@@ -110,7 +108,7 @@ func (a *attempt) String() string { return a.execution.describe(a.call) }
 
 type sentSignal struct {
 	name  string
-	token int
+	token int // zero if the payload does not decode
 	// The wait at which the run was suspended when the signal was sent, if any, and whether its deadline had come.
 	wait   callID
 	isLate bool
@@ -142,7 +140,6 @@ func (j *journal) update(name string, change func(*runRecord)) {
 func (j *journal) recordOf(name string) *runRecord {
 	if j.runs[name] == nil {
 		j.runs[name] = &runRecord{versions: map[int]bool{}, steps: map[callID]*stepRecord{}}
-		j.runs[name].dryRunRecord = dryRunRecord{checkpoints: map[callID]bool{}, stops: map[callID]bool{}}
 	}
 	return j.runs[name]
 }
@@ -188,9 +185,6 @@ func (j *journal) beginExecution(x *execution) *runRecord {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	r := j.recordOf(x.Name)
-	if r.latest == nil || r.latest.version != x.version || r.latest.Round != x.Round {
-		r.dryRuns, r.guessed, r.realResults = nil, map[string]bool{}, 0
-	}
 	r.latest, r.versions[x.version] = x, true
 	r.isDisturbed = r.isDisturbed || x.session.hasStalled.Load()
 	return r
@@ -218,10 +212,9 @@ func (j *journal) beginAttempt(x *execution, c *call, key string, reachedAt time
 	j.reportIf(isStored, "a step with a stored outcome began again: %s", a)
 	j.reportIf(st.key != "" && st.key != key, "the idempotency key changed: %s", a)
 	st.key = key
-	j.reportIf(x.isDryRun.Load(), "a step began in a dry run: %s", a)
 	j.reportIf(r.terminated.isKnown(readAfter, reachedAt), "a step began after Terminate: %s", a)
 	j.reportIf(r.paused.isKnown(se.began, reachedAt), "a step began after Pause: %s", a)
-	mayRun := c.ignoresCancel || r.isDisturbed || c.isOptional() && r.hasSeenDeploy() || slices.Contains(x.extraCalls, c)
+	mayRun := c.ignoresCancel || r.isDisturbed
 	j.reportIf(!mayRun && r.cancelled.isKnown(se.began, reachedAt), "a step that no engine can have begun began after Cancel: %s", a)
 	return a
 }
@@ -274,7 +267,7 @@ func (j *journal) endStep(x *execution, c *call, token int, err error) {
 		if se.began > j.lastResume && st.storedUntilResume.position <= j.lastResume {
 			st.storedUntilResume = checkpointProof{j.nextPosition(), se}
 		}
-	case token != 0:
+	default:
 		if isCurrent && x.record.firstStored == 0 {
 			x.record.firstStored = j.nextPosition()
 		}
@@ -312,9 +305,10 @@ func (st *stepRecord) hasBegunWithoutFailure() bool {
 func (j *journal) endWait(x *execution, c *call, token int, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	j.reportIf(err == nil && token == 0, "a wait returned a payload that was never sent: %s", x.describe(c))
 	for _, sent := range x.record.signals {
 		isForThisWait := sent.wait == callID{x.Round, c.checkpoint}
-		if sent.token == token {
+		if err == nil && sent.token == token {
 			sent.isRead = true
 			j.reportIf(isForThisWait && sent.isLate, "a late signal won: %s", x.describe(c))
 		}
@@ -324,12 +318,11 @@ func (j *journal) endWait(x *execution, c *call, token int, err error) {
 	}
 }
 
-func (j *journal) reachChild(x *execution, c *call, id string) {
+func (j *journal) reachChild(x *execution, id string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if child := j.recordOf(id); !child.wasListed {
-		child.isExtraCall = child.isExtraCall || slices.Contains(x.extraCalls, c) // a replay may be past the limit
-		child.mustNotStart = !child.isExtraCall && !x.record.isDisturbed && x.record.cancelled.isKnown(x.session.began, j.clock.Now())
+		child.mustNotStart = !x.record.isDisturbed && x.record.cancelled.isKnown(x.session.began, j.clock.Now())
 	}
 }
 

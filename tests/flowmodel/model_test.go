@@ -44,29 +44,6 @@ func newScenarioWithLimits(t *testing.T, server *mongotest.Server, seed, index u
 	return s
 }
 
-// TestExtraCallsAfterCancel repeats rare scenarios in which a deploy removes calls from a run that is cancelled. A change
-// to the random choices of a scenario needs new seeds here.
-func TestExtraCallsAfterCancel(t *testing.T) {
-	server := mongotest.ReplicaSet(t)
-	for name, test := range map[string]struct{ seed, index uint64 }{
-		"step after a removed step that must finish": {12, 66},
-		"payment after an extra call":                {14, 10},
-		"child after a missed stop":                  {23, 90},
-		"retry after a missed stop":                  {816283569, 58},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			newScenario(t, server, test.seed, test.index).run()
-		})
-	}
-	t.Run("wait that was the last guess", func(t *testing.T) {
-		t.Parallel()
-		s := newScenario(t, server, 14, 10)
-		s.program.calls["charge3"].ignoresCancel = false // a payment would block the run before the wait
-		s.run()
-	})
-}
-
 func runScenarios[S interface{ run() }](
 	t *testing.T, defaultCount int, create func(t *testing.T, server *mongotest.Server, seed, index uint64) S,
 ) {

@@ -41,6 +41,9 @@ var operations = map[string]struct {
 	"start and shut down": {1, (*scenario).startAndShutDown},
 	"erase during a read": {1, onRun(isSuspended, (*scenario).eraseDuringRead)},
 
+	// Only the theme of signals gives this a weight.
+	"discard": {0, (*scenario).discard},
+
 	// Only a theme with limits gives these a weight.
 	"set quota":                {0, (*scenario).setQuota},
 	"stall and compete":        {0, (*scenario).stallAndCompete},
@@ -148,9 +151,7 @@ func (s *scenario) signal() bool {
 func (s *scenario) signalUndecodable() bool {
 	id, wait, ok := s.pickWait()
 	if ok {
-		s.journal.logf("send %s a signal %s that does not decode", s.nameOf(id), signalOf(wait))
-		s.requireNoError(s.operator.Signal(s.ctx, id, signalOf(wait), "not a number", ""))
-		s.refresh()
+		s.sendPayload(id, signalOf(wait), false)
 	}
 	return ok
 }
@@ -166,17 +167,29 @@ func (s *scenario) signalLate() bool {
 	return true
 }
 
-func (s *scenario) sendSignal(id, name string) {
+func (s *scenario) sendSignal(id, name string) { s.sendPayload(id, name, true) }
+
+func (s *scenario) sendPayload(id, name string, isReadable bool) {
 	now, d := s.journal.mark(), s.describe(id)
-	sent := &sentSignal{name: name, token: now.position}
+	sent := &sentSignal{name: name}
+	var payload any = "not a number"
+	if isReadable {
+		sent.token = now.position
+		payload = sent.token
+	}
 	for _, wait := range d.Pending {
 		if signalOf(wait) == name {
 			sent.wait, sent.isLate = callID{roundOf(d.Summary), wait.Name}, !wait.Until.IsZero() && !now.time.Before(wait.Until)
 		}
 	}
-	s.journal.logf("send %s the signal %s (late: %t)", s.nameOf(id), name, sent.isLate)
-	s.requireNoError(s.operator.Signal(s.ctx, id, name, sent.token, ""))
-	s.journal.update(s.nameOf(id), func(r *runRecord) { r.signals = append(r.signals, sent) })
+	s.journal.logf("send %s the signal %s with %#v (late: %t)", s.nameOf(id), name, payload, sent.isLate)
+	s.requireNoError(s.operator.Signal(s.ctx, id, name, payload, ""))
+	s.journal.update(s.nameOf(id), func(r *runRecord) {
+		r.signals = append(r.signals, sent)
+		if !isReadable {
+			r.unreadableNames = append(r.unreadableNames, name)
+		}
+	})
 	s.refresh()
 }
 

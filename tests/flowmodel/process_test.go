@@ -76,7 +76,6 @@ func (p *process) restart() {
 	s.requireNoError(err)
 	p.engine, err = flow.New(p.store, flow.Options{
 		Workers: p.workers, LeaseFor: leaseFor, Retention: retention, StopTimeout: p.stopTimeout, StuckAfter: -1, Limits: s.program.limits,
-		Strict: s.isStrict,
 	})
 	s.requireNoError(err)
 	p.workflow = flow.Register(p.engine, "model", p.interpret)

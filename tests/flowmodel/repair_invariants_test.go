@@ -15,10 +15,11 @@ type repairLedger struct {
 	finalCalls, droppedCalls map[string]bool // a final call was resolved, or had an outcome and was not in a preview
 	usedKeys, retiredKeys    map[string]bool
 	droppedRequests          map[actionRequest]bool // of failed actions
+	hasExceptions            bool
 }
 
 func newRepairLedger() repairLedger {
-	return repairLedger{map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[actionRequest]bool{}}
+	return repairLedger{map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}, map[actionRequest]bool{}, false}
 }
 
 func (r *sagaRecord) countIf(hasHappened bool, event string) {
@@ -79,6 +80,8 @@ func (r *sagaRecord) checkRewind(w acceptedRewind) {
 	r.checkKeptCheckpoints(w)
 	r.recordRewoundSteps(w, w.before, w.after)
 	r.isDisturbed = true // as after a crash, a step may begin although the run is cancelled
+	r.repairs.hasExceptions = r.repairs.hasExceptions || len(w.Except) > 0
+	r.isStranded = false
 	r.countIf(len(w.Except) > 0, "rewinds with exceptions")
 	r.countIf(len(w.before.Actions) > 0, "rewinds with actions")
 	r.countIf(isFinished(w.before.Summary), "rewinds of finished runs")
@@ -133,6 +136,7 @@ func (r *sagaRecord) checkRewindOfAncestor(w acceptedRewind, before *flow.Descri
 	r.recordRewoundSteps(w, before, new(flow.Description))
 	r.reportIf(len(r.entries) > 0, "the run was deleted with an action")
 	r.isCancelled, r.blockedBy = false, ""
+	r.deployLedger = deployLedger{}
 	clear(r.repairs.finalCalls)
 }
 

@@ -35,14 +35,15 @@ type scenario struct {
 	program program
 	journal *journal
 
-	hasRepeatableSteps bool           // see mayRepeat
-	isStrict           bool           // see useStrict
-	register           func(*process) // adds the workflows of another model to a new engine; may be nil
+	hasRepeatableSteps bool             // see mayRepeat
+	codec              mongostore.Codec // of the action and order models; nil for the default
+	register           func(*process)   // adds the workflows of another model to a new engine; may be nil
 
 	operator  *flow.Engine // never executes runs
 	starter   *flow.Workflow[input, string]
 	processes []*process // the first never stalls
 	version   int        // of the latest deploy
+	hasFix    bool       // all engines make an optional call exactly if the run has stored it
 
 	runs           map[string]mongostore.Summary // by ID, as last listed
 	rootNames      map[string]string             // input.Name by ID
@@ -112,10 +113,10 @@ func (s *scenario) setUpDatabase(seed, index uint64) {
 }
 
 func (s *scenario) newOperator(client *mongo.Client, db string) *flow.Engine {
-	store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: s.clock, OpTimeout: mongotest.Timeout})
+	store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: s.clock, Codec: s.codec, OpTimeout: mongotest.Timeout})
 	s.requireNoError(err)
 	s.t.Cleanup(func() { s.requireNoError(store.Close(context.Background())) })
-	e, err := flow.New(store, flow.Options{Limits: s.program.limits, Strict: s.isStrict})
+	e, err := flow.New(store, flow.Options{Limits: s.program.limits})
 	s.requireNoError(err)
 	return e
 }
@@ -163,8 +164,8 @@ func (s *scenario) finishAllRuns() {
 			return
 		}
 		for _, id := range unfinished {
-			if s.isBlockedByExtraPayment(id) { // no single version of the code may have all the calls that the run has made
-				s.terminateRun(id)
+			if s.runs[id].ActivePath == blocked && s.applyRemedy(id) {
+				continue
 			}
 			for _, wait := range s.pendingWaits(id) {
 				if wait.Until.IsZero() {

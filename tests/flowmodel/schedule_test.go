@@ -114,7 +114,7 @@ func (s *scheduleScenario) refresh() {
 		if s.runs[run.ID] = run; run.Version != before[run.ID].Version {
 			s.journal.logf("  %s is %s %s %q", run.ID, run.Status, run.ActivePath, run.Outcome)
 		}
-		s.journal.reportViolationIf(s.isStrict && run.ActivePath == blocked, "%s is blocked: %s", run.ID, run.Outcome)
+		s.journal.reportViolationIf(run.ActivePath == blocked, "%s is blocked: %s", run.ID, run.Outcome)
 	}
 	ids := s.scheduledRuns()
 	for i := 1; i < len(ids) && s.opts.SkipOverlap; i++ {

@@ -52,8 +52,8 @@ func (s *scenario) deployAndCancel(id string) {
 	s.cancelRun(id)
 }
 
-// deployAndWake makes a parent replay with other code while a child is unfinished. Only then can it fail before the
-// child has finished, for which the child then often gets the time.
+// deployAndWake makes a parent replay with other code while a child is unfinished. The child then often gets the time to
+// finish while its parent is blocked.
 func (s *scenario) deployAndWake(id string) {
 	if !s.advanceToTimer(id) {
 		return

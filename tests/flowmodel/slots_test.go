@@ -174,8 +174,7 @@ func (s *scenario) checkWaitsForSlots(id string) {
 		isClosed := slices.ContainsFunc(quotasOf(flow.Ticket(t.Ticket)), func(id quotaID) bool { return s.overrides[id] < 0 })
 		j.reportViolationIf(isUnused && !isClosed && !mayBeLeased, "%s waits for the unused %s", name, t.CallName())
 		j.update(name, func(r *runRecord) {
-			mayOutlast := t.Call == "" || r.isDisturbed || strings.Contains(t.Call, refundPrefix) ||
-				s.mayOutlastCancel(r, flow.Pending{Name: t.Call})
+			mayOutlast := t.Call == "" || r.isDisturbed || strings.Contains(t.Call, refundPrefix) || s.ignoresCancel(t.Call)
 			j.reportIf(r.cancelled.position > 0 && !mayOutlast, "%s of %s still waits for a slot, although it was cancelled", t.Call, name)
 		})
 	}

@@ -42,7 +42,7 @@ var themes = []theme{
 	{
 		name: "signals", stalls: 15, optional: 10,
 		calls:      map[kind]int{kindWait: 16, kindChild: 1},
-		operations: map[string]int{"signal": 10, "bad signal": 6, "late signal": 8},
+		operations: map[string]int{"signal": 10, "bad signal": 6, "late signal": 8, "discard": 12},
 	},
 	{
 		name: "failures", stalls: 50, optional: 10, broken: 20, opening: (*generator).generateFailures,

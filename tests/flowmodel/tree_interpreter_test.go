@@ -39,7 +39,6 @@ type replay struct {
 	lastEvent  int // part of the children's IDs, because a run that starts over for a signal has the same input
 
 	// The journal guards these fields.
-	isReal      bool // it is known not to be a dry run
 	hasReturned bool
 	results     map[string]callResult
 	effects     []string // the steps that have succeeded
@@ -62,6 +61,7 @@ func (s *treeScenario) registerOn(e *flow.Engine, p *process) (w *flow.Workflow[
 			x.require(x.version <= codeVersion && (!isFirst || x.version == codeVersion), "Version(%d) returned %d", codeVersion, x.version)
 			_ = x.record("Version", x.version, nil)
 		}
+		c.ExpectSignals(s.code.signals...) // a signal can outlast its wait, and even its run
 		err := x.runPlan(c, s.code.plans[in.Plan])
 		s.locked(func() { x.hasReturned, x.generation.hasReturned = true, x.generation.hasReturned || p != nil })
 		return in.Name, err
@@ -91,7 +91,6 @@ func (x *replay) runPlan(c *flow.Context, p *plan) error {
 	}
 	for _, name := range slices.Sorted(slices.Values(x.effects)) {
 		undoErr := flow.Do(c, "undo-"+name, func(ctx context.Context) error {
-			x.confirm()
 			x.process.gate.pass(inStep)
 			x.require(!errors.Is(context.Cause(ctx), flow.ErrCancelled), "a step with IgnoreCancel was interrupted")
 			return nil
@@ -108,7 +107,7 @@ func (x *replay) readEvents(c *flow.Context, p *plan) error {
 	for i := 0; p.eventTimeout != 0; i++ {
 		token, err := flow.WaitForSignal[int](c, eventSignal, p.eventTimeout)
 		x.recordEvent(fmt.Sprint(eventSignal, i), token, err)
-		if errors.Is(err, flow.ErrTimeout) || err == nil && token == 0 { // a dry run guesses zero
+		if errors.Is(err, flow.ErrTimeout) {
 			break
 		} else if err != nil {
 			return err
@@ -180,7 +179,7 @@ func (x *replay) startChild(c *flow.Context, name string, spec childSpec) (start
 
 func (x *replay) wait(c *flow.Context, child startedChild) error {
 	name, err := child.Wait(c)
-	x.require(name == "" || name == child.id, "child %s returned the result of %s", child.id, name)
+	x.require(err != nil || name == child.id, "child %s returned the result of %s", child.id, name)
 	return x.record("child "+child.id, name, err)
 }
 

@@ -3,7 +3,6 @@ package flowmodel
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -119,7 +118,8 @@ func (s *treeScenario) beginReplay(x *replay) (isFirst bool) {
 			s.checkEndedGenerationLocked(r.latest)
 		}
 		isFirst = !wasCalled && !r.isDisturbed
-		r.latest, x.generation.latest, x.isReal = x.generation, x, !x.stored.Cancel // only a cancelled run has dry runs
+		r.latest = x.generation
+		x.generation.latest = x
 	})
 	return isFirst
 }
@@ -128,10 +128,11 @@ func (s *treeScenario) beginReplay(x *replay) (isFirst bool) {
 func (x *replay) record(call string, value any, err error) error {
 	x.scenario.locked(func() {
 		result := callResult{value, err, x.began.position}
-		if earlier, ok := x.results[call]; ok && x.isReal && !x.isStaleLocked() {
+		if earlier, ok := x.results[call]; ok && !x.isStaleLocked() {
 			x.requireLocked(earlier.String() == result.String(), "%s returned %s, and then %s", call, earlier, result)
 		}
-		if x.results[call] = result; x.isReal {
+		x.results[call] = result
+		if x.process != nil {
 			x.compareLocked(call, result)
 		}
 	})
@@ -141,7 +142,7 @@ func (x *replay) record(call string, value any, err error) error {
 func (x *replay) recordEvent(call string, token int, err error) {
 	x.scenario.locked(func() {
 		if sent := x.scenario.events[token]; sent != nil && x.process != nil {
-			sent.mayBeUnread = sent.mayBeUnread || x.isStaleLocked() || !x.isReal
+			sent.mayBeUnread = sent.mayBeUnread || x.isStaleLocked()
 		}
 	})
 	_ = x.record(call, token, err)
@@ -167,25 +168,13 @@ func (x *replay) compareLocked(call string, result callResult) {
 	}
 }
 
-// requireFinished is for a child that Select has chosen. A dry run may have guessed that, and Resume may have reopened the child.
+// requireFinished is for a child that Select has chosen. Resume may have reopened the child.
 func (x *replay) requireFinished(id string) {
 	child, exists := x.scenario.load(id)
 	x.scenario.locked(func() {
-		isExcused := !x.isReal || x.isStaleLocked() || !exists || x.scenario.resumedAt > 0
+		isExcused := x.process == nil || x.isStaleLocked() || !exists || x.scenario.resumedAt > 0
 		x.requireLocked(isExcused || isFinished(child.Summary), "Select has chosen %s, which is %s", id, child.Status)
 	})
-}
-
-// confirm notes that x is no dry run.
-func (x *replay) confirm() { x.scenario.locked(x.confirmLocked) }
-
-func (x *replay) confirmLocked() {
-	if !x.isReal {
-		x.isReal = true
-		for _, call := range slices.Sorted(maps.Keys(x.results)) {
-			x.compareLocked(call, x.results[call])
-		}
-	}
 }
 
 func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
@@ -196,7 +185,7 @@ func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
 	e.reruns = x.stored.Stream.Reruns
 	s.effects[e.token], s.attempts[key] = e, append(s.attempts[key], e)
 	j.lines = append(j.lines, fmt.Sprintf("      %s begins %s of %s, token %d", x.process, n.name, x, e.token))
-	if x.confirmLocked(); x.isStaleLocked() {
+	if x.isStaleLocked() {
 		return e
 	}
 	r, g := s.recordLocked(x.Name), x.generation
@@ -223,7 +212,6 @@ func (s *treeScenario) checkEndedGenerationLocked(g *generation) {
 	if x == nil || !x.hasReturned || x.isStaleLocked() {
 		return
 	}
-	x.confirmLocked()
 	for name, key := range g.keys {
 		result, isReached := x.results[name]
 		hasFailed := slices.ContainsFunc(s.attempts[key], func(e *effect) bool { return e.hasFailed })

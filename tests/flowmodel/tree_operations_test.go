@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -83,7 +85,11 @@ func (s *treeScenario) start() bool {
 	s.journal.logf("start %+v, ticket %v, rerun %t", in, opts.Ticket, opts.Rerun)
 	before, exists := s.runs[id]
 	_, err := s.tree.Start(s.ctx, id, in, opts)
-	s.requireNoError(err)
+	if exists && !opts.Rerun { // each start has another input
+		require.ErrorIs(s.t, err, mongostore.ErrExists)
+	} else {
+		s.requireNoError(err)
+	}
 	s.refresh()
 	s.checkStart(id, in, !exists || opts.Rerun && isFinished(before))
 	return true

@@ -71,6 +71,7 @@ type treeProgram struct {
 	plans, roots []*plan
 	// trivial has one step, and reader only reads the signals of SignalWithStart.
 	trivial, reader *plan
+	signals         []string // the names that any plan waits for
 }
 
 var defaultNodeWeights = map[kind]int{kindStep: 8, kindRead: 1, kindSleep: 3, kindParallel: 1, kindMap: 3, kindSelect: 3, kindAttach: 3}
@@ -84,6 +85,7 @@ type treeGenerator struct {
 
 func generateTreeProgram(d dice, th theme) treeProgram {
 	g := &treeGenerator{dice: d, theme: th}
+	g.signals = []string{eventSignal}
 	g.trivial = g.addPlan(&plan{rounds: 1, nodes: []*node{{kind: kindStep, name: "only"}}})
 	g.reader = g.addPlan(&plan{rounds: 1, eventTimeout: -1})
 	g.roots = []*plan{g.generatePlan(0, 0), g.generatePlan(0, 0)}
@@ -140,6 +142,7 @@ func (g *treeGenerator) generateNode(k kind, ancestors, depth int) *node {
 			n.branches = append(n.branches, g.generateNodes(pick(g.dice, 1, 1, 2), ancestors, depth+1))
 		}
 	case kindSelect, kindAttach:
+		g.signals = append(g.signals, n.name)
 		n.duration, n.waits = pick(g.dice, 0, 30*time.Second, longestWait), pick(g.dice, 0, 1, 1, 2)
 		n.branches = [][]*node{g.generateNodes(g.IntN(2), ancestors, depth+1)}
 		for range 1 + g.IntN(2) {

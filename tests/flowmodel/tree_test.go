@@ -18,7 +18,7 @@ import (
 )
 
 // TestTreeModel generates trees of attached children, with Select, Map, streams, delays, timeouts and interruptible steps. Its deploys
-// use Version, so unlike those of TestModel they excuse nothing.
+// use Version, so unlike those of TestModel they hide no stored call.
 func TestTreeModel(t *testing.T) { runScenarios(t, 18, newTreeScenario) }
 
 var treeThemes = []theme{

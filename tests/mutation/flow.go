@@ -28,32 +28,32 @@ var flowEdits = []Edit{
 		New: "if true { return decodeAs[T](c.activation.Engine, cp.Data) }",
 	},
 	{
-		Rule: "flow: strict: a missed call does not block the run", File: "flow/strict.go",
+		Rule: "flow: a missed call does not block the run", File: "flow/missed_calls.go",
 		Old: "if len(missed) == 0 {",
 		New: "if true {",
 	},
 	{
-		Rule: "flow: strict: a wait that is not pending is no stored call", File: "flow/strict.go",
+		Rule: "flow: a wait that is not pending is no stored call", File: "flow/stored_calls.go",
 		Old: "hasState && isWaitName(name)",
 		New: "hasState && call.Pending && isWaitName(name)",
 	},
 	{
-		Rule: "flow: strict: an input may lose a member", File: "flow/strict.go",
-		Old: "if a := c.activation; a.values != nil {",
-		New: "if a := c.activation; false {",
+		Rule: "flow: an input may lose a member", File: "flow/stored_values.go",
+		Old: "if a.check.reached == nil {",
+		New: "if false {",
 	},
 	{
-		Rule: "flow: strict: an undo gets an input that has lost a member", File: "flow/strict.go",
-		Old: "if a.values == nil || !a.history.HasActions() {",
-		New: "if a.values == nil || a.initial.IsUndoing() {",
+		Rule: "flow: an undo gets an input that has lost a member", File: "flow/stored_values.go",
+		Old: "if !a.history.HasActions() || ",
+		New: "if a.initial.IsUndoing() || ",
 	},
 	{
-		Rule: "flow: strict: a signal overtakes an earlier Cancel", File: "flow/signal.go",
+		Rule: "flow: a signal overtakes an earlier Cancel", File: "flow/signal_hold.go",
 		Old: "s.Number < cause.FirstLaterSignal",
 		New: "s.Number <= cause.FirstLaterSignal",
 	},
 	{
-		Rule: "flow: strict: a signal overtakes an earlier timeout", File: "flow/cancel.go",
+		Rule: "flow: a signal overtakes an earlier timeout", File: "flow/cancel.go",
 		Old: "cause.FirstLaterSignal = r.Signals[i].Number",
 		New: "",
 	},
@@ -138,13 +138,48 @@ var flowEdits = []Edit{
 		New: "if false && keepsSlots {",
 	},
 	{
-		Rule: "flow: strict: a signal may lose a member that the run has read", File: "flow/strict.go",
+		Rule: "flow: a signal may lose a member that the run has read", File: "flow/stored_values.go",
 		Old: "lostMemberBug(a, cp.Read, v",
 		New: "lostMemberBug(a, payload{}, v",
 	},
 	{
-		Rule: "flow: strict: a guarded wait times out past an unread signal", File: "flow/wait.go",
-		Old: "if cp != nil && !w.isSleep() && ",
+		Rule: "flow: a wait ends although an unread signal holds it", File: "flow/wait.go",
+		Old: "case held != nil:\n\t\treturn nil, true",
+		New: "case held != nil && !isCancelled && !isOver:\n\t\treturn nil, true",
+	},
+	{
+		Rule: "flow: a branch is cancelled although a stored call lies ahead", File: "flow/cancel.go",
+		Old: "c.blockIfCallIsAhead()",
+		New: "",
+	},
+	{
+		Rule: "flow: a run ends before a step that a rewind has kept", File: "flow/activation.go",
+		Old: "a.blockIfExceptionIsUnreached(a.execute())",
+		New: "a.execute()",
+	},
+	{
+		Rule: "flow: an action that has begun may get another input", File: "flow/action.go",
+		Old: "c.stopIf(changedInputBug(a, record, in))",
+		New: "",
+	},
+	{
+		Rule: "flow: a wait passes a signal that it cannot read", File: "flow/signal_hold.go",
+		Old: "if held == nil && !r.IsRequest(s) {",
+		New: "if false {",
+	},
+	{
+		Rule: "flow: a signal with a renamed field is read as zero", File: "flow/signal_reader.go",
+		Old: "if err != nil || takesAnyPayload[T]() {",
+		New: "if true {",
+	},
+	{
+		Rule: "flow: an unexpected signal holds no wait", File: "flow/wait.go",
+		Old: "held = a.signals.findUnexpected(r, isLate, isCancelled)",
+		New: "",
+	},
+	{
+		Rule: "flow: an item gets the result of another item", File: "flow/items.go",
+		Old: "if hash != it.hash && ",
 		New: "if false && ",
 	},
 
@@ -163,11 +198,6 @@ var flowEdits = []Edit{
 		Rule: "flow: a cancelled run executes its first step", File: "flow/cancel_guard.go",
 		Old: "mayCancelStep: beganClean || ",
 		New: "mayCancelStep: ",
-	},
-	{
-		Rule: "flow: a call that a deploy has added is cancelled before a stored result", File: "flow/cancel.go",
-		Old: " && !c.activation.dryRuns.precedesCheckpoint(c, name)",
-		New: "",
 	},
 	{
 		Rule: "flow: a resumed parent misses the result of a child", File: "flow/child.go",
@@ -190,12 +220,12 @@ var flowEdits = []Edit{
 		New: ":",
 	},
 	{
-		Rule: "flow: a signal that does not decode blocks its run", File: "flow/signal.go",
-		Old: "err := w.reader.check(a, s.Payload, isGuarded)",
-		New: "var err error; _ = isGuarded",
+		Rule: "flow: a wait takes a signal that does not decode", File: "flow/signal_hold.go",
+		Old: "err := w.reader.check(a, s.Payload)",
+		New: "var err error",
 	},
 	{
-		Rule: "flow: a late signal wins", File: "flow/signal.go",
+		Rule: "flow: a late signal wins", File: "flow/signal_hold.go",
 		Old: "if isLate(s.At) ||",
 		New: "if false ||",
 	},

@@ -73,11 +73,6 @@ var benchmarkTables = []table{
 		{"requests/state/commits", "200 steps of 10 ms with `SetState` (baseline: without)"},
 		{"requests/state/time", "seconds for those steps"},
 	}},
-	{"strict", []column{{mongostore, "with `Strict`"}, {baseline, "without"}}, true, []line{
-		{"strict/concurrent/speed", "runs per second, 32 callers"},
-		{"strict/single/speed", "one caller"},
-		{"strict/wake/speed", "32 callers who each wake a run"},
-	}},
 	{"schedules", []column{{mongostore, "100,000 schedules"}, {baseline, "10,000"}}, true, []line{
 		{"schedules/idle", "20 s while they wait"},
 		{"schedules/due/commands", "each run, when all are due together"},

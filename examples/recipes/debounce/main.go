@@ -32,7 +32,7 @@ func index(c *flow.Context, document string) (string, error) {
 		latest = text
 		hasEdit = true
 	}
-	if !hasEdit { // a wait skips an edit that does not decode
+	if !hasEdit { // an operator has discarded an edit that could not be read
 		return "", nil
 	}
 	return latest, flow.Do(c, "index", callService("index", document, latest))
@@ -73,7 +73,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_debounce")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	check(err)
 	indexer := flow.Register(e, "index", index)
 	mailer := flow.Register(e, "digest", digest)

@@ -33,7 +33,7 @@ func newOrder(c *flow.Context, item string) (string, error) {
 	return chargeAndShip(c, item)
 }
 
-// carelessOrder would also check the orders that have been charged already, so Options.Strict blocks them.
+// carelessOrder would also check the orders that have been charged already, so the engine blocks them.
 func carelessOrder(c *flow.Context, item string) (string, error) {
 	if err := flow.Do(c, "check fraud", callService("check fraud", item)); err != nil {
 		return "", err
@@ -85,7 +85,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_deploy")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	check(err)
 	order := flow.Register(e, "order", release)
 

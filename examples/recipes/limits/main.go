@@ -25,7 +25,7 @@ var limits = map[string]flow.Limit{
 type job struct {
 	Tenant   string   `json:"tenant"`
 	Priority int      `json:"priority"` // 1 for a paying tenant, else 0
-	Pages    []string `json:"pages"`
+	Pages    []string `json:"pages"`    // their names, which must differ
 }
 
 func translate(c *flow.Context, in job) ([]string, error) {
@@ -33,7 +33,7 @@ func translate(c *flow.Context, in job) ([]string, error) {
 	translated := make([]string, len(in.Pages))
 	err := flow.ForEach(c, in.Pages, len(in.Pages), func(c *flow.Context, i int, page string) (err error) {
 		ask := func(ctx context.Context) (string, error) { return callModel(ctx, c.RunID(), page) }
-		translated[i], err = flow.Step(c, fmt.Sprint("page ", i), ask, limited)
+		translated[i], err = flow.Step(c, "translate "+page, ask, limited)
 		return err
 	})
 	return translated, err
@@ -56,7 +56,7 @@ func main() {
 	database := cmp.Or(os.Getenv("MONGOSTORE_DB"), "recipe_limits")
 	store, err := mongostore.Connect(ctx, uri, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true, Limits: limits})
+	e, err := flow.New(store, flow.Options{Limits: limits})
 	check(err)
 	jobs := flow.Register(e, "translate", translate)
 

@@ -68,7 +68,7 @@ func main() {
 
 	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	check(err)
 	order := flow.Register(e, "order", shop{bus}.order)
 

@@ -71,7 +71,7 @@ func main() {
 	check(err)
 	store, err := mongostore.New(client, mongostore.Config{Database: database, Logger: slog.Default()})
 	check(err)
-	e, err := flow.New(store, flow.Options{Strict: true})
+	e, err := flow.New(store, flow.Options{})
 	check(err)
 	// Transactions conflict if they have to create a collection, so do not leave Setup to Run.
 	check(ignoreUnauthorized(e.Setup(ctx)))

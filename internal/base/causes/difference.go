@@ -2,34 +2,60 @@ package causes
 
 import (
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
 
-// Difference describes how a blocked run differs from the deployed code: the code does not reach a stored call, cannot read a stored value
-// in full, returns a result that cannot be stored, or leaves a guarded signal unread. The zero value means that the run has another kind of
-// error.
+// Difference is an error of package flow that blocks a run and names its remedy. For example, the deployed code does not reach a stored
+// call, or an unread signal holds a wait. The zero value means that the run has another kind of error.
 type Difference struct {
-	Text   string // what differs for this run
-	Group  string // Text with "*" for the run's ID and for numbers in the call's name, so that it is equal for runs with the same cause
-	Remedy string
+	Text        string // what differs for this run
+	Group       string // Text with "*" for the run's ID, numbers and payloads, so that it is equal for runs with the same cause
+	Remedy      string // the remedy that most likely applies
+	Alternative string // says when Remedy does not apply; it may be empty
 	// NeedsResume means that a retry does not continue the run, even after a fix, because it would repeat a step that has succeeded.
 	NeedsResume bool
 }
 
-// differenceError matches the errors of package flow that have their remedy in a second line. Its four submatches are the text before the
-// call's name, the name, the text after the name, and the remedy. The name is empty if the error is about the workflow's input.
-var differenceError = regexp.MustCompile(`^(workflow ".*" does not reach the stored call "[\w-]+ ?|the checkpoint \S+ |` +
-	`rewind the run to "\S+ |undo the action by hand, and resolve "undo |the input of workflow ".*"|the input|` +
-	`the run is cancelled, but the rewind to "[\w-]+ ?|workflow ".*" holds the wait "\w+ )` +
-	`((?s:.*?))("| has the member ".*", which the type .* would lose| cannot be decoded into .*|" is unread)\n(If .*)`)
+// Advice returns Remedy and any Alternative, one line each.
+func (d Difference) Advice() []string {
+	return slices.DeleteFunc([]string{d.Remedy, d.Alternative}, func(line string) bool { return line == "" })
+}
 
-// unusableResultError matches the errors for a result that cannot be stored. It has the submatches of differenceError. The name is empty
-// for the result of a workflow.
-var unusableResultError = regexp.MustCompile(`^(the call "\w+ |workflow "(?:[^"\\]|\\.)*)(.*?)(" has succeeded, but (?s:.*))\n(If .*)`)
+// These are the parts of the patterns. The name of a submatch says how maskPart masks it.
+const (
+	escapedText  = `(?:[^"\\]|\\.)*`
+	workflow     = `workflow "` + escapedText + `"`
+	quotedCall   = `"(?P<call>` + escapedText + `)"`
+	quotedName   = `"(?P<name>` + escapedText + `)"`
+	heldWait     = workflow + ` holds the wait ` + quotedCall + `, because the signal ` + quotedName
+	undecodable  = ` cannot be decoded into .*?: (?:no value is stored|(?P<any>(?s:.*)))` // the decoder's error may quote the value
+	resolvedCall = `(?:rewind the run to|undo the action by hand, and resolve) ` + quotedCall + `[^:\n]*: its resolved result`
+	storedValue  = `(?:the checkpoint (?P<unquotedCall>(?s:.*?))|the input(?: of ` + workflow + `)?|` + resolvedCall + `)`
+)
 
-// newCallRemedy matches a remedy that names a call which is new to the run. Its submatches are the call's kind and its escaped name.
-var newCallRemedy = regexp.MustCompile(`^If the new call "([\w-]+ )((?:[^"\\]|\\.)*)" was added`)
+// differenceErrors has a pattern for each error of package flow that has a remedy.
+var differenceErrors = []*regexp.Regexp{
+	withRemedy(workflow + ` does not reach the stored call ` + quotedCall + `(?:, but stops at the new call ` + quotedCall + `)?`),
+	withRemedy(workflow + ` passes another input to the stored call ` + quotedCall),
+	withRemedy(workflow + ` has changed the order of its items, so another item reaches the call ` + quotedCall),
+	withRemedy(quotedName + ` has begun as (?:a step|an action), but is now (?:a step|an action)`),
+	withRemedy(quotedCall + ` has chosen ` + quotedCall + `, which is no longer among its sources`),
+	withRemedy(`the run would end (?P<any>\w+) without reaching (?P<any>.*), which a rewind has kept`),
+	withRemedy(`action "` + escapedText + `" of step ` + quotedName + ` is not registered in this engine`),
+	withRemedy(`the run has version \d+, but this engine's code has version \d+`),
+	withRemedy(`the workflow has not reached its next calls within a minute`),
+	withRemedy(heldWait + undecodable),
+	withRemedy(heldWait + ` cannot be read: (?P<any>.*?)(?:, which .* does not read, and lacks .*, which would be zero)?`),
+	withRemedy(heldWait + ` .*`),
+	withRemedy(storedValue + ` has the member "(?P<detail>` + escapedText + `)", which the type .* would lose`),
+	withRemedy(storedValue + undecodable),
+	withRemedy(`(?:the call ` + quotedCall + `|` + workflow + `) has succeeded, but (?P<detail>(?s:.*))`),
+}
+
+// withRemedy returns the pattern of an error with the given cause. Its first submatch is the cause, which a newline ends.
+func withRemedy(cause string) *regexp.Regexp { return regexp.MustCompile(`^(` + cause + `)\n`) }
 
 var (
 	number        = regexp.MustCompile(`\d+`)
@@ -39,41 +65,63 @@ var (
 
 // ParseDifference parses text, the error that blocks the run with the given ID. It returns the zero Difference for any other kind of error.
 func ParseDifference(text, runID string) Difference {
-	m := unusableResultError.FindStringSubmatch(text)
-	isUnusableResult := m != nil
-	if !isUnusableResult {
-		m = differenceError.FindStringSubmatch(text)
+	for _, pattern := range differenceErrors {
+		at := pattern.FindStringSubmatchIndex(text)
+		if at == nil {
+			continue
+		}
+		d := Difference{Text: text[:at[3]], NeedsResume: strings.HasPrefix(text, "the call ")}
+		var rest string
+		d.Remedy, rest, _ = strings.Cut(text[at[1]:], "\n")
+		if strings.HasPrefix(rest, "If ") { // any other line describes this run only
+			d.Alternative, _, _ = strings.Cut(rest, "\n")
+		}
+		end := 0
+		for i, kind := range pattern.SubexpNames() {
+			if kind != "" && at[2*i] >= 0 {
+				d.Group += text[end:at[2*i]] + maskPart(kind, text[at[2*i]:at[2*i+1]], runID)
+				end = at[2*i+1]
+			}
+		}
+		d.Group += d.Text[end:]
+		return d
 	}
-	if m == nil {
-		return Difference{}
-	}
-	if !strings.HasPrefix(text, "the checkpoint") { // the other errors quote the name
-		runID = strconv.Quote(runID)
-		runID = runID[1 : len(runID)-1]
-	}
-	d := Difference{Text: m[1] + m[2] + m[3], Group: m[1] + maskName(m[1], m[2], runID), Remedy: m[4]}
-	switch {
-	case isUnusableResult:
-		d.Group += Group(elementIndex.ReplaceAllString(m[3], "${1}*"))
-		d.NeedsResume = m[2] != ""
-	case strings.HasPrefix(m[3], " cannot be decoded"): // the decoder's error may quote the value
-		d.Group += Group(m[3])
-	default:
-		d.Group += m[3]
-	}
-	if call := newCallRemedy.FindStringSubmatch(d.Remedy); call != nil {
-		before := `, but stops at the new call "` + call[1]
-		d.Text += before + call[2] + `"`
-		d.Group += before + maskName(before, call[2], runID) + `"`
-	}
-	return d
+	return Difference{}
 }
 
-// maskName replaces the parts of a call's name that differ between runs with "*". before is the text before name, with the call's kind.
-func maskName(before, name, runID string) string {
-	// Mask the run's ID in the name. If the whole name equals the ID, do so only for a child: a step "charge" in a run with the ID "charge"
-	// has that name by chance, and must stay in the same group as the step "charge" of other runs.
-	if name != runID || strings.HasSuffix(before, "start ") || strings.HasSuffix(before, "child ") {
+// maskPart replaces whatever differs between runs in a submatch of the given kind with "*".
+func maskPart(kind, part, runID string) string {
+	quotedID := strconv.Quote(runID)
+	escapedID := quotedID[1 : len(quotedID)-1]
+	switch kind {
+	case "call":
+		return maskCall(part, escapedID)
+	case "unquotedCall":
+		return maskCall(part, runID)
+	case "name":
+		return maskName(part, escapedID)
+	case "detail":
+		return Group(elementIndex.ReplaceAllString(part, "${1}*"))
+	}
+	return "*"
+}
+
+// maskCall masks the name of a call such as "step pay", and keeps its kind.
+func maskCall(call, runID string) string {
+	kind, name, hasName := strings.Cut(call, " ")
+	switch {
+	case !hasName:
+		return call
+	case name == runID && (kind == "start" || kind == "child"):
+		return kind + " *"
+	}
+	return kind + " " + maskName(name, runID)
+}
+
+// maskName masks the run's ID and all numbers in a name. A step "charge" in a run with the ID "charge" has that name by chance, so it stays
+// in the same group as the step "charge" of other runs.
+func maskName(name, runID string) string {
+	if name != runID {
 		name = maskWord(name, runID)
 	}
 	return number.ReplaceAllString(Group(restartSuffix.ReplaceAllString(name, "")), "*")

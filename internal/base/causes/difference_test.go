@@ -33,30 +33,68 @@ func TestDifferenceMasksOnlyTheVaryingPartsOfTheCall(t *testing.T) {
 	require.Zero(t, ParseDifference("panic: "+fmt.Sprintf(missed, "step a")+"\n"+remedy, "r"))
 }
 
-func TestDifferenceNamesTheNewCall(t *testing.T) {
+// Tests of the command check these groups against the errors that package flow really stores.
+func TestDifferenceGroupsEachKindOfError(t *testing.T) {
 	t.Parallel()
-	const missed = `workflow "order" does not reach the stored call "step charge"`
-	for call, masked := range map[string]string{
-		"step check": "step check", "start alice/check~2": "start */check", "signal x#1": "signal x#*",
-		`step "a" was added\`: `step "a" was added\`,
+	const (
+		missed = `workflow "order" does not reach the stored call "step charge", but stops at the new call `
+		held   = `workflow "order" holds the wait "signal paid#%s", because the signal `
+		lacks  = `, which main.Paid does not read, and lacks ["Cents"], which would be zero`
+	)
+	heldText := fmt.Sprintf(held, "2")
+	heldGroup := fmt.Sprintf(held, "*")
+	for _, c := range []struct{ text, group string }{
+		{missed + `"start alice/check~2"`, missed + `"start */check"`},
+		{missed + `"step \"a\" 7\\"`, missed + `"step \"a\" *\\"`},
+		{
+			`workflow "order" passes another input to the stored call "action pay alice 3"`,
+			`workflow "order" passes another input to the stored call "action pay * *"`,
+		},
+		{
+			`workflow "order" has changed the order of its items, so another item reaches the call "step price 17"`,
+			`workflow "order" has changed the order of its items, so another item reaches the call "step price *"`,
+		},
+		{`"pay alice" has begun as a step, but is now an action`, `"pay *" has begun as a step, but is now an action`},
+		{
+			`"select news 3" has chosen "child alice/ship", which is no longer among its sources`,
+			`"select news *" has chosen "child */ship", which is no longer among its sources`,
+		},
+		{
+			`the run would end FAILED without reaching "step a", "step b", and 3 more, which a rewind has kept`,
+			`the run would end * without reaching *, which a rewind has kept`,
+		},
+		{`the run has version 2, but this engine's code has version 1`, `the run has version 2, but this engine's code has version 1`},
+		{`the workflow has not reached its next calls within a minute`, `the workflow has not reached its next calls within a minute`},
+		{heldText + `"note alice" is unexpected`, heldGroup + `"note *" is unexpected`},
+		{heldText + `"paid" cannot be decoded into T: parsing "x": a` + "\nIf b", heldGroup + `"paid" cannot be decoded into T: *`},
+		{heldText + `"paid" cannot be read: the object at "/a/3" has ["x" "y"]` + lacks, heldGroup + `"paid" cannot be read: *` + lacks},
+		{heldText + `"paid" cannot be read: the payload has ["a very long...`, heldGroup + `"paid" cannot be read: *`},
+		{heldText + `"piad" is unread`, heldGroup + `"piad" is unread`}, // the error of an older run
+		{`the input cannot be decoded into int: number 12345.5`, `the input cannot be decoded into int: *`},
+		{
+			"the checkpoint step a\n7 cannot be decoded into int: no value is stored",
+			"the checkpoint step a\n* cannot be decoded into int: no value is stored",
+		},
+		{
+			`rewind the run to "step 7", and resolve it again: its resolved result has the member "/a/3/b", which the type T would lose`,
+			`rewind the run to "step *", and resolve it again: its resolved result has the member "/a/*/b", which the type T would lose`,
+		},
+		{
+			`undo the action by hand, and resolve "undo alice 1": its resolved result cannot be decoded into int: x`,
+			`undo the action by hand, and resolve "undo * *": its resolved result cannot be decoded into int: *`,
+		},
 	} {
-		remedy := fmt.Sprintf("If the new call %q was added, guard it.", call)
-		const format = missed + ", but stops at the new call %q"
-		want := Difference{Text: fmt.Sprintf(format, call), Group: fmt.Sprintf(format, masked), Remedy: remedy}
-		require.Equal(t, want, ParseDifference(missed+"\n"+remedy, "alice"))
+		require.Equal(t, Difference{Text: c.text, Group: c.group, Remedy: "Fix it."}, ParseDifference(c.text+"\nFix it.", "alice"))
+		require.Zero(t, ParseDifference("panic: "+c.text+"\nFix it.", "alice"))
 	}
 }
 
-func TestDifferenceCoversChangedTypesAndRewinds(t *testing.T) {
+func TestAdviceOmitsALineThatDescribesOneRun(t *testing.T) {
 	t.Parallel()
-	const rewind = `the run is cancelled, but the rewind to "step tax" has put "signal ok#%s" ahead of the kept call "start %s/pay"`
-	for text, group := range map[string]string{
-		`the input cannot be decoded into int: number 12345.5`: `the input cannot be decoded into int: number *.5`,
-		`the checkpoint step 7 cannot be decoded into int`:     `the checkpoint step * cannot be decoded into int`,
-		fmt.Sprintf(rewind, "1", "alice"):                      fmt.Sprintf(rewind, "*", "*"),
-	} {
-		require.Equal(t, Difference{Text: text, Group: group, Remedy: "If so, fix it."}, ParseDifference(text+"\nIf so, fix it.", "alice"))
-	}
+	const cause = `the run would end FAILED without reaching "step a", which a rewind has kept`
+	require.Equal(t, []string{"Fix it.", "If not, stop."}, ParseDifference(cause+"\nFix it.\nIf not, stop.", "r").Advice())
+	require.Equal(t, []string{"Fix it."}, ParseDifference(cause+"\nFix it.\nIts error is: a\nIf b", "r").Advice())
+	require.Empty(t, ParseDifference(cause, "r").Advice())
 }
 
 func TestUnusableResultsAreGroupedByCallAndField(t *testing.T) {

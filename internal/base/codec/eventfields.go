@@ -82,11 +82,17 @@ func findRenamedFieldOfStruct(dec *jsontext.Decoder, st reflect.Type) error {
 		return nil
 	}
 	if missing := missingFields(st, isPresent); len(missing) > 0 {
-		return fmt.Errorf("%s has %.80q, which %v does not read, and lacks %q, which would be zero; "+
-			"if a field was renamed, restore its former name in its json tag; if it is new or may be absent, tag it omitzero",
-			describeObject(dec.StackPointer()), unread, st, missing)
+		const format = "%s has %.80q, which %v does not read, and lacks %q, which would be zero"
+		return &RenamedFieldError{fmt.Sprintf(format, describeObject(dec.StackPointer()), unread, st, missing)}
 	}
 	return nil
+}
+
+// RenamedFieldError is the error of DecodeEvent for text that decodes, but seems to have a field under another name.
+type RenamedFieldError struct{ Cause string }
+
+func (e *RenamedFieldError) Error() string {
+	return e.Cause + "; if a field was renamed, restore its former name in its json tag; if it is new or may be absent, tag it omitzero"
 }
 
 const maxNamesInError = 5
@@ -110,7 +116,7 @@ func missingFields(st reflect.Type, isPresent []bool) (names []string) {
 
 func describeObject(at jsontext.Pointer) string {
 	if at == "" {
-		return "the event"
+		return "the payload"
 	}
 	return "the object at " + quotePointer(at)
 }

@@ -40,7 +40,7 @@ func TestEventWithARenamedFieldDoesNotDecode(t *testing.T) {
 		into any
 		want string
 	}{
-		{`{"order":"o","amount":4200}`, new(paid), `the event has ["amount"], which codec_test.paid does not read, and lacks ["cents"]`},
+		{`{"order":"o","amount":4200}`, new(paid), `the payload has ["amount"], which codec_test.paid does not read, and lacks ["cents"]`},
 		{`{"amount":{"value":0},"note":"x"}`, new(*paid), `["amount" "note"], which codec_test.paid does not read, and lacks ["order" "cents"]`},
 		{`{"order":"o","amount":1}`, new(any(new(paid))), `lacks ["cents"]`},
 		{`{"lines":{"a":[null,{"order":"o","amount":1}]}}`, new(batch), `the object at "lines.a.1" has ["amount"]`},

@@ -65,7 +65,7 @@ func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 type Checkpoint struct {
 	Name, Kind, Message string
 	Data                runformat.Payload
-	Read                runformat.Payload // the part of a signal's Data that a strict run has read; zero if it is not checked
+	Read                runformat.Payload // the part of a signal's Data that the run has read; zero if it is not checked
 	Signal              int64             // the sequence number of the signal that the call consumed
 	StreamAttempt       int64             // the Item.Attempt of the items that belong to this outcome; 0 if there are none
 	Attempts, Seq       int
@@ -104,6 +104,7 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	}
 	for _, field := range [...][2]string{
 		{"role", string(cp.Role)}, {"action", cp.Action}, {"branch", cp.Branch}, {"error", cp.Message}, {"key", cp.EarlierKey},
+		{"item", cp.Item},
 	} {
 		name := field[0]
 		text := field[1]
@@ -177,6 +178,7 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 	cp.At = at.UTC()
 	cp.Role = runformat.StepRole(text("role"))
 	cp.Branch = text("branch")
+	cp.Item = text("item")
 	sentAt, _ := doc.Lookup("sent_at").TimeOK()
 	cp.SentAt = sentAt.UTC()
 	cp.EarlierKey = text("key")

@@ -18,9 +18,8 @@ type History struct {
 	mu              sync.RWMutex
 	byName          map[string]*Checkpoint
 	consumedSignals map[int64]bool
-	lastConsumed    map[string]int64 // the highest sequence number of a consumed signal, by the signal's name
-	begunItems      map[string]int   // the highest Checkpoint.BegunItems, by MapName
-	LastSeq         int              // the highest Seq; other packages may read it only before goroutines share the history
+	begunItems      map[string]int // the highest Checkpoint.BegunItems, by MapName
+	LastSeq         int            // the highest Seq; other packages may read it only before goroutines share the history
 	bytes           int
 	actionRecords   []*Checkpoint
 	keptSteps       map[string]bool
@@ -50,8 +49,6 @@ func (h *History) Add(cp *Checkpoint) (isNew bool) {
 	h.bytes += checkpointOverheadBytes + len(cp.Name) + len(cp.MapName) + len(cp.Message) + cp.Data.Size() + cp.Read.Size()
 	if cp.Signal != 0 {
 		h.consumedSignals = withKey(h.consumedSignals, cp.Signal, true)
-		name := runformat.ParseCall(cp.Name).Name
-		h.lastConsumed = withKey(h.lastConsumed, name, max(h.lastConsumed[name], cp.Signal))
 	}
 	if cp.BegunItems > h.begunItems[cp.MapName] {
 		h.begunItems = withKey(h.begunItems, cp.MapName, cp.BegunItems)
@@ -99,13 +96,6 @@ func (h *History) HasConsumed(signal int64) bool {
 	return h.consumedSignals[signal]
 }
 
-// LastConsumed returns the highest sequence number among the consumed signals with the given name, or 0.
-func (h *History) LastConsumed(name string) int64 {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	return h.lastConsumed[name]
-}
-
 // HasConsumedAnyUpTo reports whether a wait has consumed a signal whose sequence number is at most last.
 func (h *History) HasConsumedAnyUpTo(last int64) bool {
 	h.mu.RLock()
@@ -132,7 +122,7 @@ func (h *History) Clone() *History {
 	defer h.mu.RUnlock()
 	return &History{
 		ID: h.ID, byName: maps.Clone(h.byName), begunItems: maps.Clone(h.begunItems),
-		actionRecords: slices.Clone(h.actionRecords), keptSteps: maps.Clone(h.keptSteps),
+		actionRecords: slices.Clone(h.actionRecords), keptSteps: maps.Clone(h.keptSteps), consumedSignals: maps.Clone(h.consumedSignals),
 	}
 }
 

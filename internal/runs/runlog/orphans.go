@@ -54,8 +54,8 @@ func (c *OrphanCleaner) BeforePurge(ctx context.Context, ids []string) (after fu
 	return func(ctx context.Context) error { _, err := c.deleteIfOrphaned(ctx, sets); return err }, nil
 }
 
-// documentSets returns the documents to which a run refers: its log, its current generation, and the ended generations that it keeps
-// because of flow.Options.KeepPeriods. It leaves out a generation whose ObjectID is zero.
+// documentSets returns the documents to which a run refers: its log, its current generation, and the ended generations that it keeps.
+// It leaves out a generation whose ObjectID is zero.
 func documentSets(id string, run *runformat.State) (sets []documentSet) {
 	for _, generation := range run.KeptGenerations() {
 		if !generation.IsZero() {

@@ -16,7 +16,7 @@ type Host interface {
 	HasEnded() bool // the activation's ctx has ended, so its lease may be lost
 	WriteContext() (context.Context, context.CancelFunc)
 	CheckLease(ctx context.Context) error
-	CommitOrigin(ctx context.Context) error // stores the activation's generation as the run's Stream.Origin
+	CommitOrigin(ctx context.Context) error // stores runformat.NewStream of the activation's generation in the run
 }
 
 // Writer buffers the items that the steps of one activation emit, and appends them to the run's log in chunks. It has at most one insert in

@@ -28,7 +28,7 @@ type logReader struct {
 	minReruns    int64 // the reader skips a chunk whose field reruns is lower, because that chunk precedes the latest rerun
 	mayBeginLate bool  // the caller accepts that the first items have expired
 	isPositioned bool
-	isRechecking bool  // checkPositionExists has already found once that the log ends before the caller's position
+	isRechecking bool  // checkPositionExists has already found once that the log lacks the caller's position
 	end          int64 // the last position of the chunks that were read
 
 	mustLoad     bool  // the run must be loaded again, for example because it may have finished
@@ -104,7 +104,7 @@ func (r *logReader) load(ctx context.Context) error {
 	if r.isPositioned && stored.Stream.Origin != r.log.Generation {
 		return fmt.Errorf("%w: run %q was deleted, and its ID is used again", mongostore.ErrNotFound, r.id)
 	}
-	if !r.isPositioned && r.after > stored.Stream.End {
+	if !r.isPositioned && r.after > 0 && (r.after < stored.Stream.Base() || r.after > stored.Stream.End) {
 		if exists, err := r.checkPositionExists(ctx, &stored); !exists {
 			return err
 		}
@@ -128,14 +128,15 @@ func (r *logReader) load(ctx context.Context) error {
 	return nil
 }
 
-// checkPositionExists reports whether the log reaches the caller's position. If it does not, the position comes from a deleted log, and the
+// checkPositionExists reports whether the log has the caller's position. If it does not, the position comes from a deleted log, and the
 // error is ErrItemsExpired.
 //
-// During a failover, however, a stale read can make the log seem too short. The first time that the log is too short, checkPositionExists
-// therefore only waits for a current primary, and returns false without an error. Follow then loads the run and checks again.
+// During a failover, however, a stale read can show a shorter or a deleted log. The first time that the position is missing,
+// checkPositionExists therefore only waits for a current primary, and returns false without an error. Follow then loads the run and checks
+// again.
 func (r *logReader) checkPositionExists(ctx context.Context, stored *storedRun) (bool, error) {
 	_, last, err := r.Store.findChunk(ctx, logID{stored.Stream.Origin, r.id}, math.MaxInt64)
-	if err != nil || last >= r.after {
+	if err != nil || stored.Stream.Base() <= r.after && r.after <= last {
 		return err == nil, err
 	}
 	if r.isRechecking {
@@ -165,13 +166,13 @@ func (r *logReader) seek(ctx context.Context, stored *storedRun) error {
 		after = start
 		r.minReruns = stored.Stream.Reruns
 	}
-	var end int64
-	if after > 0 {
+	end := stored.Stream.Base()
+	if after > end {
 		first, last, err := r.Store.findChunk(ctx, log, after)
 		if err != nil {
 			return err
 		}
-		end = last
+		end = max(end, last)
 		if last > after {
 			end = first - 1
 		}

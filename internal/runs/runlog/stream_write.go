@@ -122,7 +122,7 @@ func (w *Writer) createLog(ctx context.Context) error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.state.Origin = w.id.Generation
+	w.state = runformat.NewStream(w.id.Generation)
 	w.isCurrent = true
 	w.exists.Store(true)
 	return nil

@@ -13,7 +13,6 @@ import (
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/indexes"
-	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Filter selects runs. Zero fields do not filter.
@@ -28,7 +27,7 @@ type Filter struct {
 	// WithoutSchedules leaves out the internal runs that hold the state of schedules.
 	WithoutSchedules bool
 	// StartsFromLabels makes a newest-first listing use the index of labels, even if many runs have the Labels. Otherwise a listing of one
-	// customer's runs could examine the runs of all other customers, and its cursors would reveal their IDs.
+	// customer's runs could examine the runs of all other customers, and its cursors would reveal their start times.
 	StartsFromLabels bool
 }
 
@@ -70,6 +69,8 @@ type Page struct {
 	// IsByID means that the runs are sorted by ID instead of newest first. That happens if the filter has an IDPrefix or a ParentID, or if
 	// the index for sorting by start time is missing, which LacksIndex reports.
 	IsByID, LacksIndex bool
+
+	lastRow, lastExamined listPosition
 }
 
 // List returns up to limit runs, newest first unless Page.IsByID is set. Runs without a start time come last. List stops after examining
@@ -104,7 +105,7 @@ func (q *Queue) List(ctx context.Context, f Filter, after string, limit, maxExam
 }
 
 // ListNewestFirst is like List, but returns an error instead of sorting by ID if an index is missing. f must be valid, and have neither an
-// IDPrefix nor a ParentID.
+// IDPrefix nor a ParentID. Its cursors reveal no ID of a run that f rejects.
 func (q *Queue) ListNewestFirst(ctx context.Context, f Filter, after string, limit, maxExamined int) (*Page, error) {
 	at, err := decodeCursor(after, f.cursorDigest())
 	if err != nil {
@@ -114,7 +115,8 @@ func (q *Queue) ListNewestFirst(ctx context.Context, f Filter, after string, lim
 	if err != nil {
 		return nil, err
 	}
-	page, err := fillPage(next, f, at, limit, maxExamined)
+	_, sealedID, _ := strings.Cut(after, sealedIDSeparator)
+	page, err := q.fillPageHidingSkippedRuns(ctx, next, f, at, sealedID, limit, maxExamined)
 	if errors.Is(err, errIndexMissing) {
 		name := q.storeInternals.Executions().Name()
 		return nil, fmt.Errorf("flow: list the runs in %s: %w; call Engine.Setup, or wait until its index build has finished", name, err)
@@ -145,8 +147,10 @@ func fillPage(next candidateReader, f Filter, at listPosition, limit, maxExamine
 				return page, nil
 			} else if isMatch {
 				page.Rows = append(page.Rows, c.Row)
+				page.lastRow = c.position
 			}
 			at = c.position
+			page.lastExamined = at
 		}
 		if len(candidates) < n {
 			return page, nil
@@ -199,24 +203,6 @@ func (q *Queue) Find(ctx context.Context, ids []string) ([]Row, error) {
 	}
 	docs, err := q.findRuns(ctx, document.Query{Filter: document.AnyID(ids), Fields: rowProjection, Sort: document.OnlyID})
 	return q.decodeRows(docs), err
-}
-
-// FilterByUnreachedPayments keeps only the runs that have an unreached payment. That is a step with its own IgnoreCancel that had begun,
-// but that the workflow function no longer reaches after a deploy.
-//
-// The server searches the text of the snapshots for State.UnreachedPayments. The indexed field "run" has no copy of that list.
-func (q *Queue) FilterByUnreachedPayments(ctx context.Context, runs []mongostore.Summary) ([]mongostore.Summary, error) {
-	ids := make([]string, len(runs))
-	isMatch := map[string]bool{}
-	for i, run := range runs {
-		ids[i] = run.ID
-	}
-	filter := slices.Concat(document.AnyID(ids), rawbson.Op("data", rawbson.Op("$regex", runformat.UnreachedPaymentsPattern)))
-	docs, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID})
-	for _, doc := range docs {
-		isMatch[rawbson.String(doc.Lookup("_id"))] = true
-	}
-	return slices.DeleteFunc(runs, func(run mongostore.Summary) bool { return !isMatch[run.ID] }), err
 }
 
 // Children returns up to limit runs of this queue whose parent's ID is in parents, sorted by the parent's ID and then by their own ID.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/runs/runquery"
@@ -115,6 +116,39 @@ func TestListReturnsEachMatchOnceAtABoundedCost(t *testing.T) {
 	for range 5 {
 		f.requireListing(runs, randomFilter(random, f.clock.Now()), false)
 	}
+}
+
+func TestListPassesManySkippedRunsOfOneMillisecondAtABoundedCost(t *testing.T) {
+	mongotest.SkipIfShort(t, "sends many commands")
+	f := newFixture(t)
+	filter := runquery.Filter{Workflow: "wanted", Labels: map[string]string{"tenant": "7"}, StartsFromLabels: true}
+	runs := make([]storedRun, 1000)
+	for i := range runs {
+		runs[i] = storedRun{id: fmt.Sprintf("r%03d", i), workflow: "other", status: "DONE", labels: filter.Labels}
+		runs[i].Field = runquery.Field{Kind: runquery.KindTop, StartedAt: f.clock.Now()}
+		if i%333 == 0 {
+			runs[i].workflow = "wanted"
+		}
+	}
+	f.insert(runs...)
+
+	const maxExamined = 100
+	var ids []string
+	for after, pages := "", 0; pages == 0 || after != ""; pages++ {
+		require.Less(t, pages, 20)
+		if pages == 3 { // the key of the cursor is derived from this run
+			require.Contains(t, after, ".")
+			_, err := f.db.Collection("flow_executions").DeleteOne(t.Context(), bson.M{"_id": "r998"})
+			require.NoError(t, err)
+		}
+		f.sent.Reset()
+		page, err := runquery.Open(f.e.Store()).ListNewestFirst(t.Context(), filter, after, 10, maxExamined)
+		require.NoError(t, err)
+		f.requireCost(maxExamined)
+		ids = append(ids, idsOf(page.Rows)...)
+		after = page.Next
+	}
+	require.Equal(t, []string{"r999", "r666", "r333", "r000"}, ids)
 }
 
 func TestListRejectsInvalidFiltersAndForeignCursors(t *testing.T) {

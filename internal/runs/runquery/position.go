@@ -28,11 +28,25 @@ const (
 	phaseRunningByID                  // follows phaseByID in a search for retrying runs, and reads the RUNNING runs
 )
 
+// sharesTimeWith reports whether only their IDs order the two positions.
+func (p listPosition) sharesTimeWith(other listPosition) bool {
+	return p.phase == other.phase && p.sortTime == other.sortTime
+}
+
+// beforeItsTime returns a position before all runs that have p's time, in a listing that begins with the newest. It has no run's ID.
+func (p listPosition) beforeItsTime() listPosition {
+	if p.phase != phaseByTime {
+		return listPosition{phase: p.phase}
+	}
+	return listPosition{phaseByTime, math.Nextafter(p.sortTime, math.Inf(1)), "-"} // an empty ID would mean the start of the listing
+}
+
 func (p listPosition) encodeCursor(digest []byte) string {
 	return cursor.Encode(fmt.Sprintf("%d %s %s", p.phase, strconv.FormatFloat(p.sortTime, 'g', -1, 64), p.runID), digest)
 }
 
 func decodeCursor(text string, digest []byte) (p listPosition, _ error) {
+	text, _, _ = strings.Cut(text, sealedIDSeparator)
 	after, reason := cursor.Decode(text, digest)
 	if reason != "" {
 		return p, &mongostore.ValidationError{Field: "cursor", Reason: reason}

@@ -52,7 +52,7 @@ type PreviewCall struct {
 
 // UncheckedJSONWarning is the warning for an operator who types a JSON value for a run, such as the result of a step.
 const UncheckedJSONWarning = "The JSON is not checked against the workflow's type, and is stored unencrypted. " +
-	"A wrong type blocks the run. With flow.Options.Strict, so does a misspelt or unknown member."
+	"A wrong type blocks the run, and so does a misspelt or unknown member."
 
 // Refusal is the error for a repair that the run's state forbids. It says why, and what to do instead. The run is unchanged.
 type Refusal string

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"go.mongodb.org/mongo-driver/v2/bson"
+
 	"github.com/execstore/mongostore/internal/storage/hook"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -13,7 +15,9 @@ import (
 type SignalGroup struct {
 	Name  string
 	Count int
-	Token string // changes when another signal with this name arrives; for Signals.Discard
+	// Unreadable counts the signals that a wait could not read. If there are any, Signals.Discard drops only those.
+	Unreadable int
+	Token      string // changes with the signals that Signals.Discard would drop
 }
 
 // SignalGroups holds one group for each name, in the order of each group's oldest signal. It omits the requests of flow.Engine.Ask, which
@@ -33,7 +37,10 @@ func GroupSignals(run *runformat.State, unread []runformat.Signal) (groups Signa
 		}
 		group := &groups[indexByName[s.Name]]
 		group.Count++
-		group.Token = fmt.Sprint(run.Generation.Hex(), "-", s.Number) // a new run with the same ID can reuse s.Number
+		if s.Error != "" {
+			group.Unreadable++
+		}
+		group.Token = fmt.Sprint(run.Generation.Hex(), "-", s.Number, "-", group.Unreadable) // a new run with the same ID can reuse s.Number
 	}
 	return groups
 }
@@ -58,3 +65,13 @@ type Signals interface {
 
 // SignalsOf returns the Signals of a *flow.Engine, as ControlOf returns its Control.
 func SignalsOf(engine any) Signals { return hook.EngineControl(engine).(Signals) }
+
+// HasHadSignal reports whether the run remembers a signal with the given name and key. In an older run, a key may be stored without a
+// runformat.SignalEventID, and then matches under any name. HasHadSignal joins an open transaction in ctx.
+func (q *Queue) HasHadSignal(ctx context.Context, id, name, key string) (bool, error) {
+	anyName := bson.Regex{Pattern: "^" + runformat.SignalKeyPrefix(key)}
+	return q.storeInternals.Exists(ctx, id, bson.E{Key: "$or", Value: bson.A{
+		bson.M{"processed": runformat.SignalEventID(name, key)},
+		bson.M{"processed": bson.M{"$eq": key, "$not": anyName}},
+	}})
+}

@@ -26,6 +26,7 @@ type Contents struct {
 	Spawns       []Spawn
 	Timers       []Timer // timers to set or cancel; at most one per timer path
 	Processed    string
+	SecondID     string   // stored with Processed; it does not count against Rules.ProcessedMax
 	Trace        bson.Raw // trace step to append, or nil
 	Acks         Acks
 	CarryEnabled bool   // the store is configured to propagate metadata
@@ -101,7 +102,7 @@ func (c *Contents) NumEntries() int {
 
 // Size returns a lower bound on the bytes that the commit adds to the document.
 func (c *Contents) Size() int {
-	n := len(c.Data) + len(c.Tickets) + len(c.Run) + len(c.Trace) + len(c.Processed)
+	n := len(c.Data) + len(c.Tickets) + len(c.Run) + len(c.Trace) + len(c.Processed) + len(c.SecondID)
 	if c.Carried != "" {
 		n += c.NumEntries() * len(c.Carried)
 	}

@@ -87,7 +87,7 @@ func (r *Rules) pipelineSetFields(c *Commit, operand bson.Raw) bson.D {
 		set = append(set, e(traceTimesField, r.addTraceTimeExpr(c.Trace, index, c.Now)))
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), r.ProcessedMax))
+		set = append(set, removeAckedAndAppendItems("processed", nil, literal(buildArray(c.appendProcessedEventID)), c.maxProcessedIDs(r)))
 	}
 	for field := range rawbson.Elements(buildDocument(func(dst []byte) []byte { return r.appendDueTimerAndFinishTimes(dst, c) })) {
 		set = append(set, e(field.Key(), op("$min", bson.A{"$" + field.Key(), field.Value()})))

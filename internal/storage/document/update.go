@@ -142,7 +142,7 @@ func (r *Rules) appendPushFields(dst []byte, c *Commit) []byte {
 		dst = rawbson.AppendEach(dst, "trace", r.TraceMax, c.appendTraceStep)
 	}
 	if c.Processed != "" && !c.AlreadyProcessed {
-		dst = rawbson.AppendEach(dst, "processed", r.ProcessedMax, c.appendProcessedEventID)
+		dst = rawbson.AppendEach(dst, "processed", c.maxProcessedIDs(r), c.appendProcessedEventID)
 	}
 	return dst
 }
@@ -186,7 +186,18 @@ func (c *Commit) appendTraceStep(dst []byte) []byte {
 }
 
 func (c *Commit) appendProcessedEventID(dst []byte) []byte {
-	return bsoncore.AppendStringElement(dst, "0", c.Processed)
+	dst = bsoncore.AppendStringElement(dst, "0", c.Processed)
+	if c.SecondID != "" {
+		dst = bsoncore.AppendStringElement(dst, "1", c.SecondID)
+	}
+	return dst
+}
+
+func (c *Commit) maxProcessedIDs(r *Rules) int {
+	if c.SecondID != "" {
+		return 2 * r.ProcessedMax
+	}
+	return r.ProcessedMax
 }
 
 func (c *Commit) appendPullFields(dst []byte) []byte {

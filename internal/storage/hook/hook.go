@@ -9,7 +9,13 @@
 // To expose another method, write it on the owner's type and add it to that interface.
 package hook
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// ErrOtherInput is in the error of a flow.Workflow.Start whose ID has a run with another input. Package cron ignores that error.
+var ErrOtherInput = errors.New("flow: the ID belongs to a run with another input")
 
 // Package mongostore sets these, and package admin uses them.
 var (

@@ -30,7 +30,6 @@ func (s *State) CurrentCancellation() Cancellation {
 type CancelReceipt struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Call    string        `json:"call"`
-	Ended   bool          `json:"ended,omitempty"` // ContinueAsNew has since ended the cancellation
 }
 
 // ExplainCancellation returns a text for operators that says why a run is unfinished although one of its calls has returned
@@ -38,11 +37,9 @@ type CancelReceipt struct {
 // was advised to terminate the run would leave those actions in effect.
 func (s *State) ExplainCancellation(status string) string {
 	receipt := s.CancelReceipt
-	switch {
-	case IsFinished(status) || s.IsUndoing() || receipt.Call == "" || receipt.ValidIn != s.Generation:
+	// An older run can have the receipt of a cancellation that ContinueAsNew has ended.
+	if !s.Cancel || IsFinished(status) || s.IsUndoing() || receipt.Call == "" || receipt.ValidIn != s.Generation {
 		return ""
-	case receipt.Ended:
-		return fmt.Sprintf("%q received an earlier cancellation, but the workflow continued as new", receipt.Call)
 	}
 	return fmt.Sprintf("%q has received the cancellation, which is not delivered twice", receipt.Call)
 }

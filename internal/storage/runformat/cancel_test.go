@@ -8,7 +8,7 @@ import (
 
 func TestUndoingRunIsNotReportedAsIgnoringItsCancellation(t *testing.T) {
 	t.Parallel()
-	s := State{CancelReceipt: CancelReceipt{Call: "sleep month"}}
+	s := State{Cancel: true, CancelReceipt: CancelReceipt{Call: "sleep month"}}
 	require.NotEmpty(t, s.ExplainCancellation(Retrying))
 	s.Undoing.Steps = []string{"charge"}
 	require.Empty(t, s.ExplainCancellation(Retrying))

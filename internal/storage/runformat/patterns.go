@@ -9,7 +9,4 @@ const (
 	CancelPattern = `,"cancel":true[,}]`
 	// ParentQueuePattern captures ParentLink.Queue. It does not match if the parent is in the default queue, whose name is empty.
 	ParentQueuePattern = `"parent":\{"queue":"([^"]*)","generation"`
-	// UnreachedPaymentsPattern matches if State.UnreachedPayments has an entry. It requires the entry's value to be a string, so that
-	// it does not match the MapState of a Map that a user has named "unreached_payments".
-	UnreachedPaymentsPattern = `,"unreached_payments":\{"[^"\\]*(?:\\.[^"\\]*)*":"`
 )

@@ -35,13 +35,7 @@ func TestPatternsMatchAMarshalledState(t *testing.T) {
 	require.Equal(t, []string{"mail"}, captures(runformat.ParentQueuePattern))
 	require.Equal(t, []string{run.Generation.Hex()}, captures(runformat.GenerationPattern))
 
-	run.UnreachedPayments = map[string]bson.ObjectID{`charge "a" \`: run.Generation}
-	require.Regexp(t, runformat.UnreachedPaymentsPattern, marshal())
-
 	run.Input.JSON = marshal() // a payload that looks like a snapshot
-	run.UnreachedPayments, run.Maps = nil, map[string]runformat.MapState{"a": {}, "unreached_payments": {}}
-	run.Calls = map[string]runformat.CallState{`step ,"unreached_payments`: {Error: "down"}}
-	require.NotRegexp(t, runformat.UnreachedPaymentsPattern, marshal())
 	run.Generation, run.Cancel, run.InheritedCancel, run.Parent.Queue = bson.NewObjectID(), false, true, ""
 	require.NotRegexp(t, runformat.CancelPattern, marshal())
 	require.Empty(t, captures(runformat.ParentQueuePattern))

@@ -34,12 +34,17 @@ const (
 	EndedByRewind   = "Rewind"
 )
 
-// PeriodNumber returns the number of the run's current period (generation), counted from 1. In an older run, an ended period may be missing
+// PeriodNumber returns the number of the run's current period (generation), counted from 1. An ended period may be missing
 // from EndedPeriods. The result then skips a number, so that operators can see that a period is missing.
 func (s *State) PeriodNumber() int {
 	number := int(s.Restarts) + 1
 	if len(s.EndedPeriods) == 0 {
 		return number
+	}
+	for _, period := range s.EndedPeriods {
+		if period.EndedBy == EndedByRewind { // Restarts does not count these
+			number++
+		}
 	}
 	last := s.EndedPeriods[len(s.EndedPeriods)-1]
 	if last.Next != s.Generation {

@@ -69,8 +69,8 @@ func (s *GenerationState) RetriedCall(name string) CallState {
 }
 
 // AwaitsOperator reports whether the step blocks its run, because another attempt could repeat its effect. Resume allows such attempts by
-// setting MustFinish.
-func (c CallState) AwaitsOperator() bool { return c.MustResolve && !c.MustFinish }
+// setting MayRepeat.
+func (c CallState) AwaitsOperator() bool { return c.MustResolve && !c.MayRepeat }
 
 // AwaitsResume is like AwaitsOperator, but only for a result that could not be stored. After a rewind, an attempt would have a new
 // idempotency key, so only ResolveStep helps.

@@ -18,6 +18,9 @@ type Rewind struct {
 	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
 	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind. It is absent in older runs.
 	NextSeq int `json:"next_seq,omitempty"`
+	// Dropped has the calls that this rewind or an earlier one has dropped, each with the NextSeq of that rewind. Its keys are short hashes
+	// of their names, because a rewind may drop thousands of long names. It is absent in older runs.
+	Dropped map[string]int `json:"dropped,omitempty"`
 }
 
 // LacksKeys reports whether the run's generation began with an older rewind, whose copied checkpoints lack their idempotency keys. A key

@@ -48,8 +48,8 @@ func QueuePrefix(queue string) string {
 
 // State holds the fields of a run's snapshot that follow mongostore.Header. Unexported names in its comments are functions of package flow.
 //
-// A signal whose payload did not decode moves from Signals to DroppedSignals if it is a request, or if a new signal needs its
-// space. Engine.DiscardSignals moves signals there too.
+// A signal whose payload did not decode moves from Signals to DroppedSignals if it is a request. Engine.DiscardSignals moves
+// signals there too.
 //
 // A run is clean if every attempt that has begun has a stored outcome. Only then may a cancellation skip the run's next step. A run
 // is clean while CleanVersion equals its version. A suspended run that is not blocked is normally clean too; see isClean.
@@ -84,21 +84,12 @@ type State struct {
 	FirstInput     Payload           `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
 	CancelReceipt  CancelReceipt     `json:"cancel_receipt,omitzero"`
 
-	// UnreachedPayments holds the begun steps with PaymentRole that the workflow function stopped reaching after a deploy. It maps
-	// each step's name to the generation in which that happened.
-	UnreachedPayments map[string]bson.ObjectID `json:"unreached_payments,omitempty"`
-	// ExtraCallIn is the generation in which the cancelled run made extra calls to reach its checkpoints after a deploy; see
-	// blockGuessedPayment.
-	ExtraCallIn bson.ObjectID `json:"extra_call_in,omitzero"`
+	Cancelled  Cancellation `json:"cancelled,omitzero"`  // read it with CurrentCancellation
+	Published  *Payload     `json:"published,omitempty"` // from SetState
+	Requests   []Request    `json:"requests,omitempty"`  // a request moves to the end when it is answered
+	Rewound    Rewind       `json:"rewound,omitzero"`    // read it with CurrentRewind
+	Exceptions Exceptions   `json:"exceptions,omitzero"` // read it with CurrentExceptions
 
-	Cancelled      Cancellation `json:"cancelled,omitzero"`        // read it with CurrentCancellation
-	Published      *Payload     `json:"published,omitempty"`       // from SetState
-	PublishedAfter int64        `json:"published_after,omitempty"` // the Signal.Number of the last Answer that Published includes
-	Requests       []Request    `json:"requests,omitempty"`        // a request moves to the end when it is answered
-	Rewound        Rewind       `json:"rewound,omitzero"`          // read it with CurrentRewind
-	Exceptions     Exceptions   `json:"exceptions,omitzero"`       // read it with CurrentExceptions
-
-	KeepPeriods  int             `json:"keep_periods,omitempty"`  // the Options.KeepPeriods of the engine that last executed the run
 	EndedPeriods []EndedPeriod   `json:"ended_periods,omitempty"` // oldest first
 	Orphans      []bson.ObjectID `json:"orphans,omitempty"`       // dropped generations whose documents may still exist
 }
@@ -145,7 +136,7 @@ type GenerationState struct {
 	ChildWaits     ChildWaits    `json:"child_waits,omitzero"` // read it with CurrentChildWaits
 }
 
-// ChildWaits counts the children for which the run has called Child.Wait. Only an engine with Options.Strict records the count.
+// ChildWaits counts the children for which the run has called Child.Wait. An older run may lack the count.
 type ChildWaits struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Count   int           `json:"count"`
@@ -176,10 +167,6 @@ type MapState struct {
 }
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
-//
-// After a deploy, a cancelled run may make a limited number of new calls to reach a stored call again. To count those new calls,
-// ReachedAt records how many checkpoints the run had when a replay last reached this call, plus one. ReachedAt is set for a step that
-// has MustFinish or Interrupted, and for every call of a run with branches.
 type CallState struct {
 	Since       time.Time `json:"since,omitzero"`
 	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
@@ -191,18 +178,16 @@ type CallState struct {
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
-	MustFinish  bool      `json:"must_finish,omitempty"` // the step has failed with IgnoreCancel, or Resume repeats it
-	ReachedAt   int       `json:"reached_at,omitempty"`  // 0 if unset; see markReachedCallsLocked
-	Added       bool      `json:"added,omitempty"`       // the call precedes stored calls, as after a deploy; see replayPosition
+	MayRepeat   bool      `json:"must_finish,omitempty"` // Resume has allowed a step with MustResolve to execute again
 	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
-	// Sources lists the sources with which a Select began to wait under Options.Strict. It is the text of a JSON array, because a slice
-	// would keep CallState from being compared with ==.
+	// Sources lists the sources with which a Select began to wait, and may be absent in an older run. It is the text of a JSON array,
+	// because a slice would keep CallState from being compared with ==.
 	Sources string   `json:"sources,omitempty"`
 	Role    StepRole `json:"role,omitempty"`
 	// MustResolve means that the step has had its effect, but has no stored result. Either the result could not be stored, and Error
 	// says why, or Rewind has dropped the result that ResolveStep had supplied for an action. See AwaitsOperator.
 	MustResolve bool `json:"must_resolve,omitempty"`
-	Origin           // ResolveStep copies it into a step's checkpoint; a wait has only Branch
+	Origin           // ResolveStep copies it into a step's checkpoint; a wait has only Branch and Item
 }
 
 // Origin says where the workflow function has made a call.
@@ -210,6 +195,8 @@ type Origin struct {
 	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch; absent in older runs
 	MapName    string `json:"map,omitempty"`    // the name of the innermost Map around the call, or empty
 	BegunItems int    `json:"begun,omitempty"`  // how many items of that Map had begun
+	// Item has a short hash of the item of each enclosing Map or ForEach, outermost first. It is absent in older runs.
+	Item string `json:"item,omitempty"`
 }
 
 // ParentLink says, together with Header.ParentID, where a child's result goes.
@@ -256,10 +243,7 @@ type Signal struct {
 	// AfterCancel means that the signal arrived when the run was already cancelled, so Starts still applies. Cancel clears Starts in the
 	// signals before it, but in an older run they may still have it. Without this field, such a signal would restart a cancelled run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
-	// Superseded means that the run has read a later signal with this name, so GuardSignals does not hold up a wait because of this
-	// unread one. The checkpoint of the later signal shows the same, but ContinueAsNew drops that checkpoint.
-	Superseded bool `json:"superseded,omitempty"`
-	Backdated  bool `json:"backdated,omitempty"` // an operator has set At
+	Backdated   bool `json:"backdated,omitempty"` // an operator has set At
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.

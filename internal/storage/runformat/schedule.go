@@ -9,10 +9,9 @@ import (
 // SchedulePrefix begins both the ID and the workflow name of a schedule's own run.
 const SchedulePrefix = "schedule "
 
-// PlanZone is the time zone in which a fixed schedule has computed its next time. It applies only while Last and Next are the
-// schedule's last and next time, because in an older run those times may have changed without this value. A ValidIn field, as in
-// FirstOptions, would not detect that, because the times can change within one generation. The offsets are the zone's at Last and Next, in
-// seconds east of UTC.
+// PlanZone holds the readings of the clock that a fixed schedule's last and next time stand for. The offsets are those with which Last and
+// Next were computed, in seconds east of UTC. Each applies only to its own instant, because in an older run the schedule's times may have
+// changed without this value.
 type PlanZone struct {
 	Name       string    `json:"name"`
 	Last       time.Time `json:"last"`

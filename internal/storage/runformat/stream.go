@@ -1,6 +1,8 @@
 package runformat
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"math"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -13,7 +15,7 @@ type Stream struct {
 	// StreamOriginMember finds it by that position.
 	Origin bson.ObjectID `json:"origin"`
 	Reruns int64         `json:"reruns,omitempty"` // how often Rerun has kept the log
-	Start  int64         `json:"start,omitempty"`  // the last position before the latest Rerun
+	Start  int64         `json:"start,omitempty"`  // the last position before the latest Rerun, or else Base
 	End    int64         `json:"end,omitempty"`    // the last position that the committing activation knew
 	// Unresolved holds the steps that have written items at positions up to End, in an attempt that no checkpoint has confirmed yet. It
 	// maps each step to its latest attempt, or to 0 if that attempt's items were discarded. It applies only while Generation is the
@@ -27,6 +29,26 @@ type Stream struct {
 // StreamOriginMember is the name by which a search of a snapshot's text finds Stream.Origin. It includes the enclosing member and
 // its unescaped quotes, so that the search cannot find a user's label named "origin" instead.
 const StreamOriginMember = `stream":{"origin`
+
+// NewStream returns an empty Stream that the given generation creates. Its positions begin at a number that stands for that generation, so
+// that a position of a deleted run is not in the stream of a new run with the same ID. Each writer derives the same number, so two writers
+// still compete for the first position.
+//
+// The number lies above the positions of older streams, which begin at 1. It also leaves space below 2^53, where JavaScript rounds.
+func NewStream(origin bson.ObjectID) Stream {
+	sum := sha256.Sum256(origin[:])
+	base := 1<<40 + int64(binary.BigEndian.Uint64(sum[:])>>12)
+	return Stream{Origin: origin, Start: base, End: base}
+}
+
+// Base returns the position before the first item that the log has ever had. It is 0 in older streams.
+func (s Stream) Base() int64 {
+	base := NewStream(s.Origin).Start
+	if s.Start < base {
+		return 0
+	}
+	return base
+}
 
 // Exists reports whether the run has a log.
 func (s Stream) Exists() bool { return !s.Origin.IsZero() }

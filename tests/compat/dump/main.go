@@ -16,6 +16,7 @@ import (
 
 	"github.com/execstore/mongostore/mongostoretest"
 	"github.com/execstore/mongostore/tests/compat/stored"
+	"github.com/execstore/mongostore/tests/compat/workflows"
 )
 
 func main() {
@@ -50,12 +51,26 @@ func main() {
 			}
 			return writeFixtures(ctx, client.Database(database), filepath.Join(dir, "outbox"), map[string]any{"held": held, "outbox": results})
 		}),
+		recordUnchecked(ctx, dir),
 		recordSuites(ctx, dir, os.Args[2]),
 	)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "dump:", err)
 		os.Exit(1)
 	}
+}
+
+// recordUnchecked dumps the runs that only a release with optional checks can damage.
+func recordUnchecked(ctx context.Context, dir string) error {
+	if !workflows.HasStrictOption() {
+		return nil
+	}
+	return withDatabase(ctx, mongostoretest.EnvRSURI, func(client *mongo.Client, database string) error {
+		db := client.Database(database)
+		writeErr := stored.WriteUnchecked(ctx, db)
+		runs, readErr := stored.ReadUnchecked(ctx, db)
+		return errors.Join(writeErr, readErr, writeFixtures(ctx, db, filepath.Join(dir, "unchecked"), map[string]any{"runs": runs}))
+	})
 }
 
 // withDatabase calls work with a temporary database on the server whose URI is in $envVar.

@@ -25,7 +25,6 @@ type SagaRun struct {
 	State               string   `json:",omitempty"`
 	Actions             []Action `json:",omitempty"`
 	Resolved, Recovered []string `json:",omitempty"` // names of checkpoints
-	UnreachedPayments   []string `json:",omitempty"`
 }
 
 // Action is a copy of a flow.ActionInfo.
@@ -61,7 +60,7 @@ func (a *SagaApp) readRun(ctx context.Context, id string) (SagaRun, error) {
 	if err != nil {
 		return SagaRun{}, err
 	}
-	run := SagaRun{Run: wf.CopyRun(d), UnreachedPayments: d.UnreachedPayments}
+	run := SagaRun{Run: wf.CopyRun(d)}
 	for _, action := range d.Actions {
 		run.Actions = append(run.Actions, Action{action.Step, action.Action, action.State})
 	}

@@ -31,8 +31,8 @@ var (
 	EditedSpec = cron.Spec{Cron: "25 * * * *", Zone: "Asia/Kolkata", SkipOverlap: true}
 )
 
-// RecoveryApp is the application of the recovery database. Its engines are strict and keep two periods. The names of its calls must not
-// change.
+// RecoveryApp is the application of the recovery database. Its engines keep two periods, and have Strict in a release with that option.
+// The names of its calls must not change.
 type RecoveryApp struct {
 	*wf.App
 	Reports *cron.Schedules
@@ -53,7 +53,7 @@ type RecoveryApp struct {
 // OpenRecovery returns the application of a recovery database.
 func OpenRecovery(db *mongo.Database, clock mongostore.Clock, opts wf.Options) (*RecoveryApp, error) {
 	opts.Configure = func(o *flow.Options) {
-		o.Strict = true
+		wf.SetStrict(o)
 		o.KeepPeriods = 2
 	}
 	app, err := openWithLimits(db, clock, opts, map[string]flow.Limit{TokensLimit: {PerKey: TokensQuota}})

@@ -14,7 +14,6 @@ import (
 
 // FeatureCommandLines covers the subcommands and the output that need the features database of package stored.
 var FeatureCommandLines = []string{
-	"list -json -unreached-payments",
 	"doctor -json", "stats -json -flow", "stuck -json -flow",
 	"show -json -flow streaming", "show -json -flow rejects", "show -json -flow times-out", "show -json -flow delayed",
 	"stream -json streaming", "stream -json -follow streamed", "stream -json delayed", "stream -json missing",

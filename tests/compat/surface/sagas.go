@@ -13,7 +13,7 @@ import (
 
 // SagaCommandLines covers the output and the repairs that need the sagas database of package stored.
 var SagaCommandLines = []string{
-	"doctor -json -flow", "stuck -json -flow", "list -json -unreached-payments",
+	"doctor -json -flow", "stuck -json -flow",
 	"show -json -flow kept", "show -json -flow undoing", "show -json -flow undone", "show -json -flow unreached", "show -json -flow asked",
 	"show -json -flow cancelled", "show -json -flow rewound", "show -json -flow resolved", "show -json -flow recovered",
 	"limits -json tenants", "limits set -json -yes tenants -key busy -concurrency 2", "limits repair -json -yes tenants",

@@ -45,6 +45,8 @@ type App struct {
 	Effects Effects
 	// Deployed replaces the function of the workflow "script", by run ID. Change it only while the engines are idle.
 	Deployed map[string]func(*flow.Context) error
+	// Expected has the names that the workflow "script" passes to ExpectSignals. Change it only while the engines are idle.
+	Expected []string
 
 	opts    Options
 	store   *mongostore.Store

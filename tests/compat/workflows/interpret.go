@@ -12,6 +12,7 @@ import (
 
 // runScript is the function of the workflow "script". The error of a cancelled run starts with its trail.
 func (a *App) runScript(c *flow.Context, script Script) (string, error) {
+	expectSignals(c, a.Expected)
 	if fn := a.Deployed[c.RunID()]; fn != nil {
 		return "deployed", fn(c)
 	}
@@ -57,7 +58,7 @@ func (b *branch) call(call Call) error {
 		}
 		return b.addToTrail(Digest(payload), err)
 	case "guard":
-		b.c.GuardSignals()
+		guardSignals(b.c)
 		return nil
 	case "sleep":
 		return flow.Sleep(b.c, call.Name, call.For)

@@ -62,7 +62,7 @@ func Signal(name string, timeout time.Duration) Call {
 	return Call{Kind: "signal", Name: name, For: timeout}
 }
 
-// Guard calls GuardSignals, which needs a strict engine.
+// Guard calls GuardSignals in a release that has it, where it needs SetStrict. The current code always guards its waits.
 func Guard() Call { return Call{Kind: "guard"} }
 
 // Sleep sleeps for d.

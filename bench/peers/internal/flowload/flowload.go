@@ -28,6 +28,7 @@ type workflows struct {
 	running  sync.WaitGroup
 
 	fiveSteps, await, limited, child *flow.Workflow[jobs.Payload, int]
+	awaitAfterSteps                  *flow.Workflow[int, int]
 	answer                           *flow.Workflow[time.Duration, int]
 	parent                           *flow.Workflow[family, int]
 	oneChild                         *flow.Workflow[jobs.Payload, int]
@@ -48,6 +49,7 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	}
 	w.fiveSteps = flow.Register(w.engine, "ship", w.runFiveSteps)
 	w.await = flow.Register(w.engine, "await", awaitSignal)
+	w.awaitAfterSteps = flow.Register(w.engine, "await-after-steps", awaitSignalAfterSteps)
 	w.limited = flow.Register(w.engine, "limited", w.runLimitedStep)
 	w.answer = flow.Register(w.engine, "answer", answerForever)
 	w.parent = flow.Register(w.engine, "parent", w.runParent)
@@ -59,7 +61,7 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 }
 
 func engineOptions(settings jobs.FlowSettings) flow.Options {
-	opts := flow.Options{Strict: settings.IsStrict}
+	var opts flow.Options
 	if settings.LimitedStep != nil {
 		opts.Limits = map[string]flow.Limit{limitName: {Total: flow.Quota{Concurrency: jobs.LimitedConcurrency}}}
 	}

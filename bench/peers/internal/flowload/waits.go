@@ -32,6 +32,25 @@ func (w *workflows) StartWaiting(ctx context.Context) (finish jobs.Call, err err
 	return w.signalAndExpect(id, handle, jobs.SamplePayload.Cents), w.waitUntilSuspended(ctx, id)
 }
 
+func awaitSignalAfterSteps(c *flow.Context, steps int) (int, error) {
+	for i := range steps {
+		_, err := flow.Step(c, strconv.Itoa(i), func(context.Context) (jobs.Payload, error) { return jobs.SamplePayload, nil })
+		if err != nil {
+			return 0, err
+		}
+	}
+	return awaitSignal(c, jobs.Payload{})
+}
+
+func (w *workflows) StartWaitingAfter(ctx context.Context, steps int) (finish jobs.Call, err error) {
+	id := rand.Text()
+	handle, err := w.awaitAfterSteps.Start(ctx, id, steps)
+	if err != nil {
+		return nil, err
+	}
+	return w.signalAndExpect(id, handle, jobs.SamplePayload.Cents), w.waitUntilSuspended(ctx, id)
+}
+
 func (w *workflows) signalAndExpect(id string, handle *flow.Handle[int], want int) jobs.Call {
 	return func(ctx context.Context) error {
 		if err := w.engine.Signal(ctx, id, signalName, jobs.SamplePayload, ""); err != nil {

@@ -67,7 +67,6 @@ type Step = func(context.Context) (Payload, error)
 
 // FlowSettings are the differences of a Flow from the default settings.
 type FlowSettings struct {
-	IsStrict    bool
 	IsPipelined bool // the five steps have MayRepeatAfterCrash
 	LimitedStep Step // the step of the LimitedQueue; without it, the engine has no limit
 }
@@ -83,6 +82,8 @@ type Flow interface {
 	// StartWaiting starts a run and returns when the run is suspended in WaitForSignal. The function finish sends the
 	// signal and waits for the run's result.
 	StartWaiting(ctx context.Context) (finish Call, err error)
+	// StartWaitingAfter is like StartWaiting, for a run that first executes the given number of steps.
+	StartWaitingAfter(ctx context.Context, steps int) (finish Call, err error)
 	// RunChildren starts a run with a Map of n children of one step, and waits for its result.
 	RunChildren(ctx context.Context, n int) error
 	// StartParent is like RunChildren, but returns when the run is suspended and waits for a further child. The function

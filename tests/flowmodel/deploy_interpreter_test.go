@@ -3,10 +3,12 @@ package flowmodel
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/execstore/mongostore"
@@ -14,14 +16,18 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// This file executes the functions of TestStrictDeploys.
+// This file executes the functions of TestDeployModel and TestRewindModel.
 
 // orderState is what the function of a run and its steps have seen and done.
 type orderState struct {
-	code    []statement
-	trace   trace
-	effects []string // sorted; one for each attempt of a step, an action or an undo
-	guesses int      // the calls that have returned a value that no step, signal or child has
+	code      []statement
+	trace     trace
+	effects   []string       // sorted; one for each attempt of a step, an action or an undo
+	prices    map[string]int // by action: the input of its latest attempt
+	faults    []string
+	hasOutage bool // each step fails for good, except for the clean-up
+	// The function has returned, and has done so with an error.
+	hasReturned, hasFailed bool
 }
 
 // orderWorld is an engine with its own database and clock.
@@ -29,7 +35,10 @@ type orderWorld struct {
 	*scenario
 	orders *flow.Workflow[int, int]
 	child  *flow.Workflow[orderCall, int]
-	action *flow.Action[orderCall, int]
+	action *flow.Action[charge[int], int]
+	// These have the input types of later deploys.
+	notedAction   *flow.Action[notedCharge, int]
+	retypedAction *flow.Action[charge[string], int]
 
 	mu     sync.Mutex
 	states map[string]*orderState // by the ID of a root
@@ -40,29 +49,69 @@ type orderCall struct {
 	Variant   int
 }
 
-const childSignal = "go"
+type charge[Price any] struct {
+	Call  orderCall
+	Price Price
+}
+
+type notedCharge struct {
+	charge[int]
+	Note string
+}
+
+const (
+	childSignal = "go"
+	cleanUpStep = "clean up"
+	// An action has oldPrice, unless a deploy has raised it.
+	oldPrice, newPrice = 10, 12
+)
+
+func newOrderWorld(t *testing.T, server *mongotest.Server, seed, index uint64) *orderWorld {
+	w := &orderWorld{scenario: newEmptyScenario(t, server, seed, index, theme{}), states: map[string]*orderState{}}
+	w.codec = codecOfScenario(t, index)
+	w.setUpDatabase(seed, index)
+	w.register()
+	return w
+}
+
+func newOrderState(code []statement) *orderState {
+	return &orderState{code: code, trace: trace{}, prices: map[string]int{}}
+}
 
 // register replaces the operator by an engine that also executes the runs.
 func (w *orderWorld) register() {
-	cfg := mongostore.Config{Database: w.db, Clock: w.clock, OpTimeout: mongotest.Timeout, OutcomeTimeout: mongotest.Timeout}
+	cfg := mongostore.Config{Database: w.db, Clock: w.clock, Codec: w.codec, OpTimeout: mongotest.Timeout, OutcomeTimeout: mongotest.Timeout}
 	store, err := mongostore.New(w.ledger.Database().Client(), cfg)
 	w.requireNoError(err)
 	w.t.Cleanup(func() { w.requireNoError(store.Close(context.Background())) })
 	w.operator, err = flow.New(store, flow.Options{
-		Strict: w.isStrict, Workers: 8, LeaseFor: leaseFor, Retention: 1000 * time.Hour, StuckAfter: -1,
+		Workers: 8, LeaseFor: leaseFor, Retention: 1000 * time.Hour, StuckAfter: -1,
 		Step: flow.StepOptions{Backoff: func(int) time.Duration { return retryDelay }},
 	})
 	w.requireNoError(err)
 	w.orders = flow.Register(w.operator, "order", w.interpret)
-	w.action = flow.RegisterAction(w.operator, "charge", w.makeEffect, func(ctx context.Context, in orderCall, _ int) error {
-		_, err := w.makeEffect(ctx, orderCall{Run: in.Run, Name: "undo " + in.Name})
-		return err
-	})
+	w.action = registerCharge(w, "charge", func(in charge[int]) charge[int] { return in })
+	w.notedAction = registerCharge(w, "noted charge", func(in notedCharge) charge[int] { return in.charge })
+	w.retypedAction = registerCharge(w, "retyped charge", func(in charge[string]) charge[int] { return charge[int]{in.Call, oldPrice} })
 	w.child = flow.Register(w.operator, "child", func(c *flow.Context, in orderCall) (int, error) {
 		if _, err := w.runStep(c, in); err != nil {
 			return 0, err
 		}
 		return flow.WaitForSignal[int](c, childSignal, 0)
+	})
+}
+
+// registerCharge adds an action whose input can be converted to a charge.
+func registerCharge[In any](w *orderWorld, name string, convert func(In) charge[int]) *flow.Action[In, int] {
+	do := func(ctx context.Context, input In) (int, error) {
+		in := convert(input)
+		w.update(in.Call.Run, func(o *orderState) { o.prices[in.Call.Name] = in.Price })
+		return w.makeEffect(ctx, in.Call)
+	}
+	return flow.RegisterAction(w.operator, name, do, func(ctx context.Context, input In, _ int) error {
+		call := convert(input).Call
+		_, err := w.makeEffect(ctx, orderCall{Run: call.Run, Name: "undo " + call.Name})
+		return err
 	})
 }
 
@@ -74,7 +123,11 @@ func (w *orderWorld) update(id string, change func(*orderState)) {
 
 func (w *orderWorld) stateOf(id string) (state orderState) {
 	w.update(id, func(o *orderState) {
-		state = orderState{o.code, maps.Clone(o.trace), slices.Clone(o.effects), o.guesses}
+		state = *o
+		state.trace = maps.Clone(o.trace)
+		state.effects = slices.Clone(o.effects)
+		state.prices = maps.Clone(o.prices)
+		state.faults = slices.Clone(o.faults)
 	})
 	return state
 }
@@ -84,7 +137,7 @@ func (w *orderWorld) makeEffect(_ context.Context, in orderCall) (result int, er
 		i, isRetry := slices.BinarySearch(o.effects, in.Name)
 		o.effects = slices.Insert(o.effects, i, in.Name)
 		switch {
-		case in.Variant == failsForGood:
+		case in.Variant == failsForGood, o.hasOutage && strings.HasPrefix(in.Name, "step"):
 			err = mongostore.Permanent(errRejected)
 		case in.Variant == needsRetry && !isRetry:
 			err = errors.New("out of order")
@@ -98,11 +151,17 @@ func (w *orderWorld) runStep(c *flow.Context, in orderCall) (int, error) {
 }
 
 func (w *orderWorld) interpret(c *flow.Context, _ int) (int, error) {
-	err := w.runBranch(c, w.stateOf(c.RunID()).code)
+	code := w.stateOf(c.RunID()).code
+	c.ExpectSignals(namesIn(code)...) // a rewind makes signals unread again
+	err := w.runBranch(c, code)
 	if err != nil {
-		_, cleanUpErr := w.runStep(c, orderCall{Run: c.RunID(), Name: "clean up"})
+		_, cleanUpErr := w.runStep(c, orderCall{Run: c.RunID(), Name: cleanUpStep})
 		err = errors.Join(err, cleanUpErr)
 	}
+	w.update(c.RunID(), func(o *orderState) {
+		o.hasReturned = true
+		o.hasFailed = err != nil
+	})
 	return 1, err
 }
 
@@ -137,20 +196,20 @@ func (w *orderWorld) traceCall(c *flow.Context, st statement) error {
 		if o.trace[st.name] = returnedResult; err != nil {
 			o.trace[st.name] = returnedError
 		} else if result != 1 {
-			o.guesses++
+			o.faults = append(o.faults, fmt.Sprint(st.name, " has returned ", result))
 		}
 	})
 	return err
 }
 
-// runCall returns 1 or an error, unless the engine has guessed the result.
+// runCall returns 1 or an error.
 func (w *orderWorld) runCall(c *flow.Context, st statement) (int, error) {
 	in, timeout := orderCall{c.RunID(), st.name, st.variant}, time.Duration(st.variant)*time.Minute
 	switch st.kind {
 	case "step":
 		return w.runStep(c, in)
 	case "action":
-		return w.action.Do(c, st.name, in)
+		return w.runAction(c, st, in)
 	case "sleep":
 		return 1, flow.Sleep(c, st.name, time.Minute+timeout)
 	case "wait":
@@ -169,10 +228,30 @@ func (w *orderWorld) runCall(c *flow.Context, st statement) (int, error) {
 		}
 		return child.Wait(c)
 	}
-	_, err := flow.Map(c, st.name, st.branches, 1+st.variant, func(c *flow.Context, i int, item []statement) (int, error) {
-		return i, w.runBranch(c, item)
+	items := []int{0, 1, 2}[:len(st.branches)] // a deploy changes the code of an item, and not the item
+	_, err := flow.Map(c, st.name, items, 1+st.variant, func(c *flow.Context, i, _ int) (int, error) {
+		return i, w.runBranch(c, st.branches[i])
 	})
 	return 1, err
+}
+
+func (w *orderWorld) runAction(c *flow.Context, st statement, call orderCall) (int, error) {
+	in := charge[int]{call, oldPrice}
+	switch st.input {
+	case addMember:
+		return w.notedAction.Do(c, st.name, notedCharge{in, "new"})
+	case retypeMember:
+		return w.retypedAction.Do(c, st.name, charge[string]{call, fmt.Sprint(oldPrice)})
+	case raisePrice:
+		in.Price = newPrice
+	case raisePriceSafely:
+		in.Price = newPrice
+		stored, hasBegun := w.action.StoredInput(c, st.name)
+		if hasBegun {
+			in = stored
+		}
+	}
+	return w.action.Do(c, st.name, in)
 }
 
 // unsentPrefix begins the names of the signals that the test never sends.

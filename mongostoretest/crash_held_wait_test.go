@@ -16,8 +16,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// TestCrashNeverLetsAGuardedWaitEnd corrects one signal and discards another. Only the third, which stays unread, may hold the last wait.
-func TestCrashNeverLetsAGuardedWaitEnd(t *testing.T) {
+// TestCrashNeverLetsAHeldWaitEnd corrects one signal and discards another. Only the third, which stays unread, may hold the last wait.
+func TestCrashNeverLetsAHeldWaitEnd(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "runs a workflow about 50 times")
 	effects := &journal{byKey: map[string]string{}}
@@ -25,7 +25,7 @@ func TestCrashNeverLetsAGuardedWaitEnd(t *testing.T) {
 		t.Cleanup(effects.reset)
 		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock})
 		require.NoError(t, err)
-		engine, err := flow.New(store, flow.Options{Strict: true})
+		engine, err := flow.New(store, flow.Options{})
 		require.NoError(t, err)
 		s := scene{effects, engine, clock}
 		send := func(name, payload string) func(context.Context) error {
@@ -33,26 +33,30 @@ func TestCrashNeverLetsAGuardedWaitEnd(t *testing.T) {
 				return engine.Signal(ctx, "r", name, json.RawMessage(payload), payload)
 			}
 		}
+		discard := func(name string) func(context.Context) error {
+			return func(ctx context.Context) error { return engine.DiscardSignals(ctx, "r", name) }
+		}
 		calls := steps{
-			startStep(registerGuardedJob(s), 0, flow.StartOptions{}),
-			send("paid", `{"Item":1}`), send("piad", `{"Item":"misspelt"}`), send("paid", `{"Item":"book"}`), send("shippd", `7`),
-			func(ctx context.Context) error { return engine.DiscardSignals(ctx, "r", "piad") },
+			startStep(registerSignalledJob(s), 0, flow.StartOptions{}),
+			send("paid", `{"Item":1}`), send("piad", `{"Item":"misspelt"}`),
+			discard("paid"), send("paid", `{"Item":"book"}`), // in this order, because a repeated discard would drop the corrected signal
+			send("shippd", `7`), discard("piad"),
 			s.cancel,
 		}
 		outcome := func(ctx context.Context) (any, error) {
 			d, err := engine.Describe(ctx, "r")
 			require.NoError(t, err)
-			require.Contains(t, d.Summary.Outcome, `holds the wait "signal shipped#1", because the signal "shippd" is unread`)
+			require.Contains(t, d.Summary.Outcome, `holds the wait "signal shipped#1", because the signal "shippd" is unexpected`)
 			require.Equal(t, []string{"r book"}, s.sorted())
 			return d.UnreadSignals, nil
 		}
-		return mongostoretest.App{Relays: []mongostoretest.Relay{engine}, Steps: calls, Outcome: outcome, RunFor: time.Second}
+		const between = 100 * time.Millisecond // shorter than the backoff of a blocked run, whose attempts would add many writes
+		return mongostoretest.App{Relays: []mongostoretest.Relay{engine}, Steps: calls, Outcome: outcome, Between: between, RunFor: time.Second}
 	})
 }
 
-func registerGuardedJob(s scene) *job {
+func registerSignalledJob(s scene) *job {
 	return s.register("job", func(c *flow.Context, period int) error {
-		c.GuardSignals()
 		if period == 1 {
 			_, err := flow.WaitForSignal[int](c, "shipped", 0)
 			return s.undoIfCancelled(c, err)

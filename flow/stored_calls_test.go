@@ -2,7 +2,6 @@ package flow_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -12,43 +11,31 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-func strictTest(t *testing.T, test func(t *testing.T, s *rewindSaga)) {
-	t.Helper()
-	rewindTest(t, func(t *testing.T, s *rewindSaga) {
-		s.opts.Strict = true
-		test(t, s)
-	})
-}
-
-// strictCases calls strictTest for each case, except under -short.
-func strictCases[T any](t *testing.T, cases map[string]T, test func(t *testing.T, s *rewindSaga, tc T)) {
+// rewindVariants is like rewindCases, but is skipped under -short.
+func rewindVariants[T any](t *testing.T, cases map[string]T, test func(t *testing.T, s *rewindSaga, tc T)) {
 	t.Helper()
 	mongotest.SkipIfShort(t, "sends many commands")
-	rewindCases(t, cases, func(t *testing.T, s *rewindSaga, tc T) {
-		s.opts.Strict = true
-		test(t, s, tc)
-	})
+	rewindCases(t, cases, test)
 }
 
-func strictVariant(t *testing.T, test func(t *testing.T, s *rewindSaga)) {
+func rewindVariant(t *testing.T, test func(t *testing.T, s *rewindSaga)) {
 	t.Helper()
 	mongotest.SkipIfShort(t, "a variant")
-	strictTest(t, test)
+	rewindTest(t, test)
 }
 
-func missesCall(name string) string { return fmt.Sprintf("does not reach the stored call %q\n", name) }
+func missesCall(name string) string { return fmt.Sprintf("does not reach the stored call %q", name) }
 
 const billingMonth = 30 * 24 * time.Hour
 
-func TestStrictRunIsNotChargedTwiceAfterARename(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
+func TestRunIsNotChargedTwiceAfterARename(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		month := func(fee string) call {
 			return inOrder(s.chargeAs(fee, "fee"), keepActions, sleepFor("month", billingMonth))
 		}
@@ -143,11 +130,11 @@ func callChanges() map[string]callChange {
 	}
 }
 
-func TestStrictRunIsBlockedExactlyIfADeployHidesAStoredCall(t *testing.T) {
-	strictCases(t, callChanges(), func(t *testing.T, s *rewindSaga, tc callChange) {
+func TestRunIsBlockedExactlyIfADeployHidesAStoredCall(t *testing.T) {
+	rewindVariants(t, callChanges(), func(t *testing.T, s *rewindSaga, tc callChange) {
 		deploy := func(code func(*rewindSaga, *flow.Engine) call) {
 			e := s.newEngine()
-			s.deployOn(e, code(s, e), awaitParcel, s.step("last"))
+			s.deployOn(e, expectSignals("early"), code(s, e), awaitParcel, s.step("last"))
 		}
 		deploy(tc.before)
 		start(s.fixture, s.w, "r", 0)
@@ -170,8 +157,8 @@ func TestStrictRunIsBlockedExactlyIfADeployHidesAStoredCall(t *testing.T) {
 	})
 }
 
-func TestStrictRunCountsAStepWithAFailedAttemptAsStored(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunCountsAStepWithAFailedAttemptAsStored(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.loseReplies("pay")
 		s.begin(s.request("pay"))
 
@@ -182,8 +169,8 @@ func TestStrictRunCountsAStepWithAFailedAttemptAsStored(t *testing.T) {
 	})
 }
 
-func TestStrictRunCountsAnActionAsStoredAfterACrash(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunCountsAnActionAsStoredAfterACrash(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.beginAndFreezeIn("charge a", s.charge("a"))
 
 		s.deploy(s.chargeAs("b", "a"))
@@ -193,14 +180,14 @@ func TestStrictRunCountsAnActionAsStoredAfterACrash(t *testing.T) {
 	})
 }
 
-func TestBlockedStrictRunKeepsItsCancellationAndDeadlines(t *testing.T) {
+func TestBlockedRunKeepsItsCancellationAndDeadlines(t *testing.T) {
 	type ending struct {
 		wake   func(s *rewindSaga)
 		opts   flow.StartOptions
 		status string
 	}
 	outwait := func(s *rewindSaga) { s.advance(parcelTimeout) }
-	strictCases(t, map[string]ending{
+	rewindVariants(t, map[string]ending{
 		"Cancel":             {wake: (*rewindSaga).cancel, status: "CANCELLED"},
 		"timeout of the run": {outwait, flow.StartOptions{Timeout: time.Hour}, "CANCELLED"},
 		"timeout of a wait":  {wake: outwait, status: "FAILED"},
@@ -221,8 +208,8 @@ func TestBlockedStrictRunKeepsItsCancellationAndDeadlines(t *testing.T) {
 	})
 }
 
-func TestStrictCancellationAppliesAtEachBranchWithoutAGuess(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestCancellationAppliesAtEachBranchWithoutAGuess(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		var executions atomic.Int64
 		count := func(*flow.Context) error { executions.Add(1); return nil }
 		// The sleep lets the added step meet the cancellation before this branch has replayed. The result is the same in either order.
@@ -249,14 +236,11 @@ func selectsSignals(names ...string) call {
 	}
 }
 
-func TestStrictRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("a"), selectsSignals("shipped"))
-		s.opts.Strict = false
 		s.deploy(func(*flow.Context) error { panic("a replay that ends before the Select") })
 		s.signal("shipped")
-
-		s.opts.Strict = true
 		s.deploy(s.charge("a"), selectsSignals("sent"))
 		s.advance(2 * time.Hour)
 		s.requireBlocked(missesCall("select s: signal shipped"), "charge a")
@@ -267,7 +251,7 @@ func TestStrictRunIsBlockedIfItsSelectHasLostASignal(t *testing.T) {
 	})
 }
 
-func TestStrictRunIsBlockedIfItNoLongerWaitsForItsChild(t *testing.T) {
+func TestRunIsBlockedIfItNoLongerWaitsForItsChild(t *testing.T) {
 	type code = func(ship intWorkflow) call
 	waits := func(added ...call) code {
 		return func(ship intWorkflow) call { return inParallel(awaitsChild(ship, "c", added...), waitFor("end")) }
@@ -288,7 +272,7 @@ func TestStrictRunIsBlockedIfItNoLongerWaitsForItsChild(t *testing.T) {
 		shipsFirst    bool
 		missed        string
 	}
-	strictCases(t, map[string]change{
+	rewindVariants(t, map[string]change{
 		"return before a pending Wait":  {waits(), waits(rejectOrder), false, "Child.Wait"},
 		"return before a finished Wait": {waits(), waits(rejectOrder), true, "Child.Wait"},
 		"removed from a Select":         {selects(2), selects(1), false, "select s: child c"},
@@ -319,40 +303,75 @@ func TestStrictRunIsBlockedIfItNoLongerWaitsForItsChild(t *testing.T) {
 	})
 }
 
-func TestCancelledStrictRunReachesItsPaymentInAnotherOrderThanTheCheck(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+// alternately stands for a function that ranges over a Go map. Each dry run gets the first order, and each real replay the second.
+func alternately(first, second call) call {
+	var executions atomic.Int64
+	return func(c *flow.Context) error {
+		if executions.Add(1)%2 == 1 {
+			return first(c)
+		}
+		return second(c)
+	}
+}
+
+func TestCancelledRunIsBlockedIfItsCallsComeInAnotherOrder(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		item := func(name string) call { return s.orRefund(s.request("pay "+name), sleepFor(name, time.Hour)) }
 		s.begin(item("a"), item("b"))
 
-		var executions atomic.Int64
-		s.deploy(func(c *flow.Context) error { // as if it ranged over a Go map
-			if executions.Add(1)%2 == 0 {
-				return inOrder(s.request("pay b"), item("a"))(c)
-			}
-			return inOrder(item("a"), s.request("pay b"))(c)
-		})
+		s.deploy(alternately(inOrder(item("a"), item("b")), inOrder(item("b"), item("a"))))
+		s.cancel()
+		s.requireBlocked(missesCall("step pay a")+"\nMake the calls in a fixed order.", "pay a")
+		s.requireCheckpoints("step pay a")
+
+		s.deploy(item("a"), item("b"))
+		s.advance(time.Minute)
+		s.requireOutcome("CANCELLED", "pay a", "refund")
+	})
+}
+
+func TestRunIsBlockedIfItReturnsBeforeACallThatTheDryRunHasReached(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		s.begin(s.charge("a"), awaitParcel)
+
+		s.deploy(alternately(inOrder(s.charge("a"), awaitParcel), rejectOrder))
+		s.signal("shipped")
+
+		s.requireBlocked(missesCall("action a"), "charge a")
+	})
+}
+
+func TestContinueAsNewAfterACancellationEndsTheRun(t *testing.T) {
+	rewindTest(t, func(_ *testing.T, s *rewindSaga) {
+		optional := func(c *flow.Context) error { _ = sleepFor("month", billingMonth)(c); return nil }
+		s.begin(s.charge("fee"), keepActions, optional, continueAsNew)
+
 		s.cancel()
 
-		s.requireOutcome("CANCELLED", "pay a", "pay b", "refund")
+		s.requireOutcome("CANCELLED", "charge fee")
 	})
 }
 
-func TestStrictRunIsNotWokenForARenamedSignal(t *testing.T) {
-	strictCases(t, map[string][2]call{
-		"renamed": {waitFor("old"), waitFor("new")}, "added to a Select": {selectsSignals("old"), selectsSignals("old", "new")},
-	}, func(t *testing.T, s *rewindSaga, code [2]call) {
-		s.begin(code[0])
+func TestSignalWithANewNameWakesTheRun(t *testing.T) {
+	type change struct {
+		before, after call
+		status        string
+	}
+	rewindVariants(t, map[string]change{
+		"renamed":           {waitFor("old"), waitFor("new"), "RETRYING"},
+		"added to a Select": {selectsSignals("old"), selectsSignals("old", "new"), "DONE"},
+	}, func(_ *testing.T, s *rewindSaga, tc change) {
+		s.begin(tc.before)
 
-		s.deploy(code[1])
+		s.deploy(tc.after)
 		s.signal("new")
 
-		s.requireOutcome("WAITING")
-		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), "new")
+		s.requireOutcome(tc.status)
 	})
 }
 
-func TestStrictRunMatchesAdjacentWaitsForOneSignalByPosition(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunMatchesAdjacentWaitsForOneSignalByPosition(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(waitFor("a"), waitFor("a"))
 		s.signal("a")
 
@@ -364,29 +383,8 @@ func TestStrictRunMatchesAdjacentWaitsForOneSignalByPosition(t *testing.T) {
 	})
 }
 
-func TestStrictReportsAWaitThatWasRemovedBeforeItWasEnabled(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.opts.Strict = false
-		s.begin(sleepFor("removed", time.Hour), awaitParcel)
-		s.deploy(awaitParcel)
-		s.advance(time.Hour)
-		require.NoError(t, s.e.CheckReplay(s.ctx(), "r"))
-
-		s.opts.Strict = true
-		s.deploy(awaitParcel)
-		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), "sleep removed")
-		s.signal("shipped")
-		s.requireBlocked(missesCall("sleep removed"))
-
-		s.opts.Strict = false
-		s.deploy(awaitParcel)
-		s.advance(time.Minute)
-		s.requireOutcome("DONE")
-	})
-}
-
-func TestStrictCheckLogsAPanicAndKeepsTheActions(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestCheckLogsAPanicAndKeepsTheActions(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("a"), awaitParcel)
 
 		s.deploy(s.charge("a"), keepActions, func(*flow.Context) error { panic("boom") })
@@ -394,26 +392,26 @@ func TestStrictCheckLogsAPanicAndKeepsTheActions(t *testing.T) {
 
 		s.requireBlocked("panic: boom", "charge a")
 		s.requireActions("a open")
-		require.Contains(t, s.log.String(), "strict_test.go", "the stack")
+		require.Contains(t, s.log.String(), "stored_calls_test.go", "the stack")
 	})
 }
 
-func TestStrictCheckBlocksBranchesThatWaitForEachOther(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestCheckBlocksBranchesThatWaitForEachOther(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), awaitParcel)
 
 		never := make(chan struct{})
 		defer close(never)
 		s.deploy(s.step("a"), inParallel(awaitParcel, func(*flow.Context) error { <-never; return nil }))
-		*internalsOf(s.e).TimeSlice = time.Millisecond
+		*internalsOf(s.e).DryRunTimeout = time.Millisecond
 		s.signal("shipped")
 
-		s.requireBlocked("a branch must not wait for another", "a")
+		s.requireBlocked("let no branch wait for another", "a")
 	})
 }
 
-func TestStrictCheckPassesBranchesThatShareAMutex(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestCheckPassesBranchesThatShareAMutex(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		var mu sync.Mutex
 		locked := func(name string) call {
 			return func(c *flow.Context) error {
@@ -431,8 +429,8 @@ func TestStrictCheckPassesBranchesThatShareAMutex(t *testing.T) {
 	})
 }
 
-func TestStrictCheckDoesNotBlameTheCodeForADeletedRun(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestCheckDoesNotBlameTheCodeForADeletedRun(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), awaitParcel)
 		deleteRun := sync.OnceFunc(func() {
 			s.expectNoError(errors.Join(s.operator.Terminate(context.Background(), "r", ""), s.operator.Delete(context.Background(), "r")))
@@ -458,8 +456,7 @@ func ifHasCall(name string, then call, otherwise ...call) call {
 }
 
 func TestHasCallFinishesTheRunsOfBothDeploys(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("old"), awaitParcel)
 		s.deploy(s.charge("new"), awaitParcel)
 		start(s.fixture, s.w, "later", 0)
@@ -475,7 +472,7 @@ func TestHasCallFinishesTheRunsOfBothDeploys(t *testing.T) {
 }
 
 func TestHasCallKnowsEachKindOfStoredCall(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		stored := []string{
 			"step a", "step b", "action b", "start c", "child c", "sleep d", "now e", "map items", "signal f#1", "step failing", "select s",
 		}
@@ -502,7 +499,7 @@ func TestHasCallKnowsEachKindOfStoredCall(t *testing.T) {
 }
 
 func TestHasCallFindsAnActionThatCrashedInItsFirstAttempt(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.beginAndFreezeIn("charge old", s.charge("old"))
 
 		s.deploy(ifHasCall("step old", s.charge("old"), s.charge("new")))
@@ -514,23 +511,25 @@ func TestHasCallFindsAnActionThatCrashedInItsFirstAttempt(t *testing.T) {
 
 func TestHasCallBlocksTheRunForAnInvalidName(t *testing.T) {
 	names := map[string]string{"empty": "", "no kind": "pay", "only a kind": "step", "no number": "signal shipped", "undo": "undo pay"}
-	strictCases(t, names, func(t *testing.T, s *rewindSaga, name string) {
+	rewindVariants(t, names, func(t *testing.T, s *rewindSaga, name string) {
 		s.begin(ifHasCall(name, s.step("old"), s.step("new")))
 		s.requireBlocked("HasCall: ")
 	})
 }
 
-func TestHasCallIsTrueForTheCallToWhichTheRunWasRewound(t *testing.T) {
+func TestHasCallIsTrueForACallThatARewindHasDropped(t *testing.T) {
 	type guarded struct {
 		code, guard, from string
 		effects           []string
 	}
-	strictCases(t, map[string]guarded{
-		"step":             {"check", "step check", "step check", []string{"check", "check"}},
-		"step as action":   {"check", "action check", "step check", []string{"check", "check"}},
-		"child":            {"child c", "start c", "start c", []string{"c", "c"}},
-		"sleep":            {"sleep d", "sleep d", "sleep d", nil},
-		"an earlier point": {"check", "step check", "now first", []string{"check"}},
+	rewindVariants(t, map[string]guarded{
+		"step":              {"check", "step check", "step check", []string{"check", "check"}},
+		"step as action":    {"check", "action check", "step check", []string{"check", "check"}},
+		"child":             {"child c", "start c", "start c", []string{"c", "c"}},
+		"sleep":             {"sleep d", "sleep d", "sleep d", nil},
+		"an earlier point":  {"check", "step check", "now first", []string{"check", "check"}},
+		"an earlier child":  {"child c", "start c", "now first", []string{"c", "c"}},
+		"an earlier action": {"check", "action check", "now first", []string{"check", "check"}},
 	}, func(t *testing.T, s *rewindSaga, tc guarded) {
 		first := stepsCode("now kept", "now first")(s, nil)
 		e := s.newEngine()
@@ -547,34 +546,48 @@ func TestHasCallIsTrueForTheCallToWhichTheRunWasRewound(t *testing.T) {
 	})
 }
 
-func TestHasCallForgetsARewindWithTheNextRewindOrPeriod(t *testing.T) {
-	strictCases(t, map[string]func(s *rewindSaga){
-		"rewind": func(s *rewindSaga) { s.rewind("step first"); s.proceed() },
-		"period": func(s *rewindSaga) { s.proceed(); s.signal("shipped") },
-	}, func(t *testing.T, s *rewindSaga, next func(s *rewindSaga)) {
-		s.begin(s.step("first"), s.step("check"), awaitParcel)
-		s.deploy(s.step("first"), ifHasCall("step check", s.step("check")), awaitParcel, continueAsNew)
-		s.rewind("step check")
+func TestHasCallKnowsADroppedCallUntilTheNextPeriod(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		s.begin(s.step("first"), s.step("second"), s.step("check"), sleepFor("pending", time.Hour))
+		guarded := inOrder(ifHasCall("step check", s.step("check")), ifHasCall("sleep pending", sleepFor("pending", time.Hour)))
+		s.deploy(s.step("first"), s.step("second"), guarded, awaitParcel, continueAsNew)
 
-		next(s)
+		s.rewind("step second")
+		s.rewind("step first")
+		s.proceed()
+		s.advance(time.Hour)
+		s.requireCheckpoints("step first", "step second", "step check", "sleep pending")
 
-		s.requireCheckpoints("step first")
+		s.signal("shipped")
+		s.requireCheckpoints("step first", "step second")
+	})
+}
+
+func TestSecondRewindDoesNotReviveACallThatTheRunHasPassed(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		s.begin(s.step("first"), s.request("old"), s.step("last"), awaitParcel)
+		s.rewind("step first")
+		s.deploy(s.step("first"), s.request("new"), s.step("last"), awaitParcel)
+		s.proceed()
+
+		s.deploy(s.step("first"), ifHasCall("step old", s.request("old"), s.request("new")), s.step("last"), awaitParcel)
+		s.rewind("step last")
+		s.proceed()
+
+		s.requireOutcome("WAITING", "first", "old", "last", "first", "new", "last", "last")
 	})
 }
 
 func TestHasCallDoesNotLeadBackToARewoundCallThatTheRunHasPassed(t *testing.T) {
 	type detour struct {
-		isStrict, losesReply bool
-		steps                []string
+		losesReply bool
+		steps      []string
 	}
-	strictCases(t, map[string]detour{
-		"checkpoint":                     {true, false, []string{"new"}},
-		"checkpoint, without Strict":     {false, false, []string{"new"}},
-		"failed attempt":                 {true, true, []string{"new"}},
-		"failed attempt, without Strict": {false, true, []string{"new"}},
-		"wait":                           {true, false, nil},
+	rewindVariants(t, map[string]detour{
+		"checkpoint":     {false, []string{"new"}},
+		"failed attempt": {true, []string{"new"}},
+		"wait":           {false, nil},
 	}, func(t *testing.T, s *rewindSaga, tc detour) {
-		s.opts.Strict = tc.isStrict
 		s.begin(s.request("old"), awaitParcel)
 		s.rewind("step old")
 		replacement := inOrder()
@@ -597,7 +610,7 @@ func TestHasCallDoesNotLeadBackToARewoundCallThatTheRunHasPassed(t *testing.T) {
 }
 
 func TestHasCallIsTrueForARewoundCallAfterAnAddedStep(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("check"), awaitParcel)
 		s.rewind("step check")
 
@@ -610,13 +623,12 @@ func TestHasCallIsTrueForARewoundCallAfterAnAddedStep(t *testing.T) {
 }
 
 func TestHasCallIsTrueForARewoundCallAfterAnotherBranchHasGoneOn(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(inParallel(s.step("check"), inOrder(awaitParcel, s.step("other"))), awaitParcel)
 		s.signal("shipped")
 		s.rewind("step check")
-		s.opts.Strict = false // so that the first branch may wait for the second
 		otherHasReturned := make(chan struct{})
-		afterOther := func(*flow.Context) error { <-otherHasReturned; return nil }
+		afterOther := func(*flow.Context) error { <-otherHasReturned; return nil } // the run has no stored call, and so no dry run
 		markReturn := func(*flow.Context) error { close(otherHasReturned); return nil }
 
 		s.deploy(inParallel(inOrder(afterOther, ifHasCall("step check", s.step("check"))), inOrder(awaitParcel, s.step("other"), markReturn)))
@@ -626,7 +638,7 @@ func TestHasCallIsTrueForARewoundCallAfterAnotherBranchHasGoneOn(t *testing.T) {
 	})
 }
 
-func TestStrictOutcomeDependsOnlyOnTheOrderOfArrival(t *testing.T) {
+func TestOutcomeDependsOnlyOnTheOrderOfArrival(t *testing.T) {
 	cases := map[string]string{}
 	for _, order := range []string{
 		"cancel signal", "signal cancel", "timeout signal", "signal timeout", "cancel timeout signal", "cancel signal timeout",
@@ -634,7 +646,7 @@ func TestStrictOutcomeDependsOnlyOnTheOrderOfArrival(t *testing.T) {
 	} {
 		cases[order], cases[order+" with a worker"] = order, strings.ReplaceAll(order, " ", " worker ")
 	}
-	strictCases(t, cases, func(t *testing.T, s *rewindSaga, order string) {
+	rewindVariants(t, cases, func(t *testing.T, s *rewindSaga, order string) {
 		s.deploy(s.charge("a"), awaitParcel, keepActions, waitFor("end"))
 		_, err := s.w.Start(s.ctx(), "r", 0, flow.StartOptions{Timeout: time.Hour})
 		require.NoError(t, err)
@@ -662,25 +674,20 @@ func TestStrictOutcomeDependsOnlyOnTheOrderOfArrival(t *testing.T) {
 	})
 }
 
-func TestSignalAfterCancelWinsOnlyWithoutStrict(t *testing.T) {
+func TestSignalAfterCancelLosesInEachKindOfWait(t *testing.T) {
 	waits := map[string]call{"WaitForSignal": awaitParcel, "Answer": answersOnce("shipped"), "Select": selectsSignals("shipped")}
-	strictCases(t, waits, func(t *testing.T, s *rewindSaga, wait call) {
-		for id, isStrict := range map[string]bool{"CANCELLED": true, "DONE": false} {
-			s.opts.Strict = isStrict
-			s.deploy(wait)
-			start(s.fixture, s.w, id, 0)
-			s.drain(s.e)
+	rewindVariants(t, waits, func(t *testing.T, s *rewindSaga, wait call) {
+		s.begin(wait)
 
-			require.NoError(t, errors.Join(s.operator.Cancel(s.ctx(), id), s.operator.Signal(s.ctx(), id, "shipped", 0, "")))
-			s.drain(s.e)
+		require.NoError(t, s.operator.Cancel(s.ctx(), "r"))
+		s.signal("shipped")
 
-			s.requireStatus(s.e, id, id)
-		}
+		s.requireOutcome("CANCELLED")
 	})
 }
 
-func TestStrictRunGetsItsCancellationBeforeALaterSignal(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
+func TestRunGetsItsCancellationBeforeALaterSignal(t *testing.T) {
+	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(func(c *flow.Context) error {
 			return errors.Join(awaitParcel(c), inOrder(awaitParcel, s.step("recall"))(c))
 		})
@@ -693,7 +700,7 @@ func TestStrictRunGetsItsCancellationBeforeALaterSignal(t *testing.T) {
 }
 
 func TestOrderOfArrivalSurvivesContinueAsNew(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.echo, continueAsNew)
 
 		require.NoError(t, errors.Join(s.e.Signal(s.ctx(), "r", "item", "a", ""), s.e.Signal(s.ctx(), "r", "item", "b", "")))
@@ -707,8 +714,7 @@ func TestOrderOfArrivalSurvivesContinueAsNew(t *testing.T) {
 }
 
 func TestSleepOfZeroSeesACancellationDuringTheLastStep(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.replies.Store("charge a", func() error { return s.operator.Cancel(s.ctx(), "r") })
 
 		s.begin(s.charge("a"), sleepFor("check", 0), keepActions, awaitParcel)
@@ -735,8 +741,7 @@ func (s *rewindSaga) countVotes(c *flow.Context) error {
 }
 
 func TestSelectUntilIgnoresLateSignalsAfterAnOutage(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.clock.Advance(s.clock.Now().Truncate(time.Second).Add(time.Second).Sub(s.clock.Now())) // Now returns whole milliseconds
 		s.begin(s.countVotes)
 
@@ -754,7 +759,8 @@ func TestSelectUntilIgnoresLateSignalsAfterAnOutage(t *testing.T) {
 }
 
 func TestSelectUntilAcceptsOnlyAChildThatFinishedInTime(t *testing.T) {
-	strictCases(t, map[string]time.Duration{"DONE": time.Minute, "FAILED": 2 * time.Hour}, func(t *testing.T, s *rewindSaga, d time.Duration) {
+	durations := map[string]time.Duration{"DONE": time.Minute, "FAILED": 2 * time.Hour}
+	rewindVariants(t, durations, func(t *testing.T, s *rewindSaga, d time.Duration) {
 		e, deadline := s.newEngine(), s.clock.Now().Add(time.Hour)
 		w := registerProcedure(e, "child", sleepFor("work", d))
 		s.beginOn(e, func(c *flow.Context) error {
@@ -776,7 +782,7 @@ func TestSelectUntilChecksItsDeadline(t *testing.T) {
 		deadline     time.Time
 		status, text string
 	}
-	strictCases(t, map[string]outcome{
+	rewindVariants(t, map[string]outcome{
 		"zero":       {time.Time{}, "FAILED", "flow: timeout"},
 		"year 10000": {time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), "RETRYING", "must be before the year 10000"},
 	}, func(t *testing.T, s *rewindSaga, tc outcome) {
@@ -788,329 +794,4 @@ func TestSelectUntilChecksItsDeadline(t *testing.T) {
 		s.requireOutcome(tc.status)
 		require.Contains(t, s.describe(s.e, "r").Summary.Outcome, tc.text)
 	})
-}
-
-// payOut reads a bill, and has it as an effect after the next wait.
-func payOut[T any](s *rewindSaga) call {
-	return func(c *flow.Context) error {
-		bill, err := flow.WaitForSignal[T](c, "paid", 0)
-		_, err = s.report(c, bill, err)
-		return err
-	}
-}
-
-func payOutRequest[T any](s *rewindSaga) call {
-	return func(c *flow.Context) error {
-		var bill T
-		err := flow.Answer(c, "paid", 0, func(in T) bool { bill = in; return true })
-		_, err = s.report(c, bill, err)
-		return err
-	}
-}
-
-// storedReadPart returns the field "read" of the checkpoint of the signal "paid".
-func (s *rewindSaga) storedReadPart() any {
-	var doc bson.M
-	filter := bson.M{"_id.run": "r", "_id.name": "signal paid#1"}
-	require.NoError(s.t, s.client.Database(s.db).Collection("flow_checkpoints").FindOne(s.ctx(), filter).Decode(&doc))
-	return doc["read"]
-}
-
-func TestStrictRunIsBlockedIfItWouldLoseAMemberThatItHasRead(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(payOut[centsBill](s))
-		s.sendJSON("paid", `{"Cents":4200,"Other":1}`)
-		s.drain(s.e)
-		require.Equal(t, `{"Cents":4200}`, s.storedReadPart())
-		require.NoError(t, s.e.CheckReplay(s.ctx(), "r"))
-
-		s.deploy(payOut[renamedBill](s))
-		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), lostCents)
-		s.signal("shipped")
-		s.requireBlocked("the checkpoint signal paid#1 " + lostCents)
-
-		s.deploy(payOut[taggedBill](s))
-		s.advance(time.Minute)
-		s.requireOutcome("DONE", "{4200}")
-	})
-}
-
-func TestStrictChecksWhatARunHasReadFromARequestAndAfterARewind(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(payOutRequest[centsBill](s), awaitParcel)
-		s.storeRequest("paid", centsBill{4200})
-		s.signal("shipped")
-		require.Equal(t, true, s.storedReadPart(), "the checkpoint has one copy of a payload that was read whole")
-		s.rewind("step {4200}")
-
-		s.deploy(payOutRequest[renamedBill](s), awaitParcel)
-		s.proceed()
-
-		s.requireBlocked(lostCents, "{4200}")
-	})
-}
-
-// unencodableBill can only be received.
-type unencodableBill struct {
-	Cents int
-	Done  func()
-}
-
-func TestStrictSkipsASignalWithoutAReadPart(t *testing.T) {
-	type first struct {
-		code     func(*rewindSaga) call
-		isStrict bool
-	}
-	strictCases(t, map[string]first{
-		"any": {payOut[any], true}, "RawMessage": {payOut[json.RawMessage], true}, "unencodable": {payOut[unencodableBill], true},
-		"read without Strict": {payOut[centsBill], false},
-	}, func(t *testing.T, s *rewindSaga, tc first) {
-		s.opts.Strict = tc.isStrict
-		s.begin(tc.code(s))
-		s.sendJSON("paid", `{"Cents":4200,"Amount":7}`)
-		s.drain(s.e)
-		require.Nil(t, s.storedReadPart())
-
-		s.opts.Strict = true
-		s.deploy(payOut[renamedBill](s))
-		s.signal("shipped")
-		s.requireNoAlert("DONE", "{7}")
-	})
-}
-
-func TestSignalChecksWorkWithACodec(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		codec := newSealingCodec(t, 1)
-		deploy := func(calls ...call) {
-			s.deployOn(s.engineOn(s.client, mongostore.Config{Clock: s.clock, Codec: codec}, s.opts), calls...)
-			s.advance(time.Minute)
-		}
-		deploy(guardSignals(), payOut[renamedBill](s))
-		start(s.fixture, s.w, "r", 0)
-		require.NoError(t, s.e.Signal(s.ctx(), "r", "paid", centsBill{4200}, ""))
-		s.drain(s.e)
-		require.Equal(t, lostCents, s.describe(s.e, "r").RejectedSignals[0].Error)
-
-		deploy(guardSignals(), payOut[centsBill](s))
-		require.IsType(t, bson.Binary{}, s.storedReadPart())
-		require.NotContains(t, fmt.Sprintf("%s", s.storedReadPart()), "Cents")
-
-		deploy(guardSignals(), payOut[renamedBill](s))
-		s.signal("shipped")
-		s.requireBlocked("the checkpoint signal paid#1 " + lostCents)
-	})
-}
-
-func TestRemovingAFieldThatThePayloadLackedBlocksNoRun(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		type billWithAddress struct {
-			Cents   int
-			Address struct{ City string }
-		}
-		s.begin(payOut[billWithAddress](s))
-		s.sendJSON("paid", `{"Cents":4200}`)
-		s.drain(s.e)
-
-		s.deploy(payOut[centsBill](s))
-		s.signal("shipped")
-
-		s.requireNoAlert("DONE", "{4200}")
-	})
-}
-
-// These are three versions of one type.
-type (
-	centsBill   struct{ Cents int }
-	renamedBill struct{ Amount int }
-	taggedBill  struct {
-		Amount int `json:"cents"`
-	}
-)
-
-const lostCents = `has the member "Cents", which the type flow_test.renamedBill would lose`
-
-// billCode registers the workflow "w", in which a value of type T is stored in one place. The function reports the value as an effect.
-type billCode func(s *rewindSaga, e *flow.Engine)
-
-func billOf[T any]() (bill T) {
-	_ = json.Unmarshal([]byte(`{"Cents":4200,"Amount":4200}`), &bill) // each type takes its own member
-	return bill
-}
-
-func (s *rewindSaga) report(c *flow.Context, bill any, err error) (int, error) {
-	if err == nil {
-		err = inOrder(awaitParcel, s.step(fmt.Sprint(bill)))(c)
-	}
-	return 0, err
-}
-
-func billAsInput[T any](s *rewindSaga, e *flow.Engine) {
-	w := flow.Register(e, "w", func(c *flow.Context, bill T) (int, error) { return s.report(c, bill, nil) })
-	start(s.fixture, w, "r", billOf[T]())
-}
-
-func billAsResult[T any](s *rewindSaga, e *flow.Engine) {
-	start(s.fixture, registerFuncAsW(e, func(c *flow.Context) (int, error) {
-		bill, err := flow.Step(c, "bill", func(context.Context) (T, error) { return billOf[T](), nil })
-		return s.report(c, bill, err)
-	}), "r", 0)
-}
-
-func billAsChildResult[T any](s *rewindSaga, e *flow.Engine) {
-	child := flow.Register(e, "child", func(*flow.Context, int) (T, error) { return billOf[T](), nil })
-	start(s.fixture, registerFuncAsW(e, func(c *flow.Context) (int, error) {
-		started, err := flow.StartChild(c, child, "c", 0)
-		if err = errors.Join(err, awaitParcel(c)); err != nil {
-			return 0, err
-		}
-		bill, err := started.Wait(c)
-		return 0, errors.Join(err, s.step(fmt.Sprint(bill))(c))
-	}), "r", 0)
-}
-
-func billAsActionInput[T any](s *rewindSaga, e *flow.Engine) {
-	charge := flow.RegisterAction(e, "charge", func(context.Context, T) (int, error) { return 0, nil },
-		func(ctx context.Context, bill T, _ int) error { return s.serve(ctx, fmt.Sprint(bill)) })
-	start(s.fixture, registerFuncAsW(e, func(c *flow.Context) (int, error) {
-		_, err := charge.Do(c, "charge", billOf[T]())
-		return 0, errors.Join(err, awaitParcel(c), errOrderRejected)
-	}), "r", 0)
-}
-
-func billAsActionResult[T any](s *rewindSaga, e *flow.Engine) {
-	charge := flow.RegisterAction(e, "charge", func(context.Context, int) (T, error) { return billOf[T](), nil },
-		func(ctx context.Context, _ int, bill T) error { return s.serve(ctx, fmt.Sprint(bill)) })
-	start(s.fixture, registerFuncAsW(e, func(c *flow.Context) (int, error) {
-		_, err := charge.Do(c, "charge", 0)
-		return 0, errors.Join(err, awaitParcel(c), errOrderRejected)
-	}), "r", 0)
-}
-
-func registerFuncAsW(e *flow.Engine, fn func(*flow.Context) (int, error)) intWorkflow {
-	return flow.Register(e, "w", func(c *flow.Context, _ int) (int, error) { return fn(c) })
-}
-
-func (s *rewindSaga) deployBill(code billCode) {
-	s.e = s.newEngine()
-	code(s, s.e)
-	s.drain(s.e)
-}
-
-func TestStrictRunIsBlockedIfAStoredValueWouldLoseAMember(t *testing.T) {
-	strictCases(t, map[string][3]billCode{
-		"input":         {billAsInput[centsBill], billAsInput[renamedBill], billAsInput[taggedBill]},
-		"step result":   {billAsResult[centsBill], billAsResult[renamedBill], billAsResult[taggedBill]},
-		"child result":  {billAsChildResult[centsBill], billAsChildResult[renamedBill], billAsChildResult[taggedBill]},
-		"action input":  {billAsActionInput[centsBill], billAsActionInput[renamedBill], billAsActionInput[taggedBill]},
-		"action result": {billAsActionResult[centsBill], billAsActionResult[renamedBill], billAsActionResult[taggedBill]},
-	}, func(t *testing.T, s *rewindSaga, code [3]billCode) {
-		s.deployBill(code[0])
-
-		s.opts.Strict = false
-		s.deployBill(code[1])
-		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), lostCents, "without Strict")
-
-		s.opts.Strict = true
-		s.deployBill(code[1])
-		s.signal("shipped")
-		s.requireBlocked(lostCents)
-		require.NotContains(t, s.describe(s.e, "r").Summary.Outcome, "4200")
-
-		s.deployBill(code[2])
-		s.advance(time.Minute)
-		require.Equal(t, []string{"{4200}"}, s.effects.all())
-	})
-}
-
-func TestStrictUndoWaitsForItsWholeInput(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.loseReplies("{4200}")
-		s.deployBill(billAsActionInput[centsBill])
-		s.signal("shipped")
-		s.requireActions("charge undoing")
-		s.replies.Clear()
-
-		s.deployBill(billAsActionInput[renamedBill])
-		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), lostCents)
-		s.advance(time.Minute)
-		s.requireBlocked(lostCents, "{4200}")
-		s.requireActions("charge undoing")
-
-		s.deployBill(billAsActionInput[taggedBill])
-		s.advance(time.Minute)
-		s.requireActions("charge undone")
-		require.Equal(t, []string{"{4200}", "{4200}"}, s.requests.all())
-	})
-}
-
-func TestStrictRunWithAnUnknownMemberDoesNotBegin(t *testing.T) {
-	strictTest(t, func(t *testing.T, s *rewindSaga) {
-		type invoice struct {
-			Tax int `json:"tax_cents"`
-		}
-		s.e = s.newEngine()
-		flow.Register(s.e, "w", func(c *flow.Context, in invoice) (int, error) { return 0, s.step(fmt.Sprint(in))(c) })
-
-		start(s.fixture, flow.Register[json.RawMessage, int](s.operator, "w", nil), "r", json.RawMessage(`{"taxCents":190}`))
-		s.drain(s.e)
-
-		s.requireBlocked(`the input of workflow "w" has the member "taxCents"`)
-	})
-}
-
-func TestStrictRunRejectsAResolvedResultWithAnUnknownMember(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(func(c *flow.Context) error {
-			bill, err := flow.Step(c, "tax", func(context.Context) (taggedBill, error) { return taggedBill{}, errReplyLost })
-			return errors.Join(err, s.step(fmt.Sprint(bill))(c))
-		})
-
-		s.resolve("step tax", json.RawMessage(`{"taxCents":190}`), nil)
-		s.proceed()
-		s.requireBlocked(`rewind the run to "step tax", and resolve it again: its resolved result has the member "taxCents"`)
-
-		s.rewind("step tax")
-		s.resolve("step tax", json.RawMessage(`{"cents":190}`), nil)
-		s.proceed()
-		s.requireOutcome("DONE", "{190}")
-	})
-}
-
-func TestStrictRunAcceptsASignalWithMoreMembers(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(func(c *flow.Context) error {
-			bill, err := flow.WaitForSignal[centsBill](c, "webhook", 0)
-			_, err = s.report(c, bill, err)
-			return err
-		})
-
-		require.NoError(t, s.e.Signal(s.ctx(), "r", "webhook", json.RawMessage(`{"Cents":1,"Other":2}`), ""))
-		s.drain(s.e)
-		s.signal("shipped")
-
-		s.requireOutcome("DONE", "{1}")
-	})
-}
-
-func TestStrictChecksTheValuesOfACodecThatDecodesIntoAnInterface(t *testing.T) {
-	strictCases(t, map[string]mongostore.Codec{"encrypting": newSealingCodec(t, 1), "gob": gobCodec{}},
-		func(t *testing.T, s *rewindSaga, codec mongostore.Codec) {
-			type olderBill struct{ Cents, Amount int }
-			deploy := func(code billCode) {
-				s.e = s.engineOn(s.client, mongostore.Config{Clock: s.clock, Codec: codec}, s.opts)
-				code(s, s.e)
-				s.drain(s.e)
-			}
-			deploy(billAsResult[olderBill])
-			require.NoError(t, s.e.CheckReplay(s.ctx(), "r"))
-
-			deploy(billAsResult[renamedBill])
-			s.signal("shipped")
-
-			if _, isGob := codec.(gobCodec); isGob {
-				s.requireOutcome("DONE", "{4200}")
-			} else {
-				s.requireBlocked(lostCents)
-			}
-		})
 }

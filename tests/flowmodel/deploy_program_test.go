@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 )
 
-// This file generates the functions and deploys of TestStrictDeploys, and has its oracle.
+// This file generates the functions and deploys of TestDeployModel, and has its oracle.
 
 // The variant of a step or an action.
 const (
@@ -55,15 +56,32 @@ func (g *orderGenerator) generate(n, depth int, ignoresFailures bool) (list []st
 // change is what a deploy does to the statement with the name target.
 type change struct{ kind, target string }
 
-var changeKinds = []string{"rename", "remove", "add a step", "add a return"}
+// The changes of an action's input are also the values of statement.input.
+const (
+	raisePrice       = "raise the price"
+	raisePriceSafely = "raise the price with StoredInput"
+	addMember        = "add a member"
+	retypeMember     = "retype a member"
+)
+
+var (
+	callChanges  = []string{"rename", "remove", "add a step", "add a return"}
+	inputChanges = []string{raisePrice, raisePrice, raisePrice, raisePriceSafely, addMember, retypeMember}
+)
 
 // generateOrder returns a function that sleeps at its end, and a change to it.
 func generateOrder(d dice) ([]statement, change) {
 	g := &orderGenerator{dice: d}
 	code := g.generate(3+d.IntN(4), 0, false)
-	target := pick(d, namesIn(code)...)
-	return append(code, statement{kind: "sleep", name: "last", variant: 2}), change{pick(d, changeKinds...), target}
+	ch := change{pick(d, callChanges...), pick(d, namesIn(code)...)}
+	actions := slices.DeleteFunc(namesIn(code), func(name string) bool { return !isActionName(name) })
+	if len(actions) > 0 && d.chance(40) {
+		ch = change{pick(d, inputChanges...), pick(d, actions...)}
+	}
+	return append(code, statement{kind: "sleep", name: "last", variant: 2}), ch
 }
+
+func isActionName(name string) bool { return strings.HasPrefix(name, "action") }
 
 func namesIn(code []statement) (names []string) {
 	for _, st := range code {
@@ -81,6 +99,8 @@ func (ch change) applyTo(code []statement) (changed []statement) {
 		}
 		switch {
 		case st.name != ch.target:
+		case slices.Contains(inputChanges, ch.kind):
+			st.input = ch.kind
 		case ch.kind == "remove":
 			continue
 		case ch.kind == "rename":

@@ -19,16 +19,16 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// strictFixture is a queue whose strict engine can be replaced, as by a deploy.
-type strictFixture struct {
+// deployFixture is a queue whose engine can be replaced, as by a deploy.
+type deployFixture struct {
 	*flowFixture
 	store *mongostore.Store
 }
 
-func newStrictFixture(t *testing.T) *strictFixture {
+func newDeployFixture(t *testing.T) *deployFixture {
 	t.Helper()
 	mongotest.SkipIfShort(t, "sends many commands")
-	s := &strictFixture{flowFixture: newQueueWithRuns(t)}
+	s := &deployFixture{flowFixture: newQueueWithRuns(t)}
 	s.clock, s.now = mongostoretest.NewClock(time.Now().Add(-time.Hour)), time.Now
 	s.store = storetest.New(t, s.client, mongostore.Config{Database: s.db.Name(), Clock: s.clock})
 	t.Cleanup(func() { require.NoError(t, s.store.Close(context.Background())) })
@@ -36,19 +36,19 @@ func newStrictFixture(t *testing.T) *strictFixture {
 }
 
 // drain executes the due runs. The clock catches up with real time, but must not pass it: the command ignores failures in the future.
-func (s *strictFixture) drain(t *testing.T) {
+func (s *deployFixture) drain(t *testing.T) {
 	t.Helper()
 	s.clock.Advance(max(time.Since(s.clock.Now()), 0))
 	_, err := s.engine.Drain(t.Context())
 	require.NoError(t, err)
 }
 
-// strictCode is the part of a workflow that a deploy changes. i is the run's input.
-type strictCode func(c *flow.Context, child *flow.Workflow[int, int], i int, isWrong bool)
+// changedCode is the part of a workflow that a deploy changes. i is the run's input.
+type changedCode func(c *flow.Context, child *flow.Workflow[int, int], i int, isWrong bool)
 
 // deploy replaces the engine. Its workflow executes code and i further steps, and then waits for a signal.
-func (s *strictFixture) deploy(t *testing.T, code strictCode, isWrong bool) *flow.Workflow[int, int] {
-	s.engine = storetest.NewEngine(t, s.store, flow.Options{Strict: true})
+func (s *deployFixture) deploy(t *testing.T, code changedCode, isWrong bool) *flow.Workflow[int, int] {
+	s.engine = storetest.NewEngine(t, s.store, flow.Options{})
 	child := flow.Register(s.engine, "child", func(*flow.Context, int) (int, error) { return 0, nil })
 	return flow.Register(s.engine, "order", func(c *flow.Context, i int) (int, error) {
 		code(c, child, i, isWrong)
@@ -60,7 +60,7 @@ func (s *strictFixture) deploy(t *testing.T, code strictCode, isWrong bool) *flo
 }
 
 // block starts runs with the right code, and wakes them with the wrong code. Each run's input is its index.
-func (s *strictFixture) block(t *testing.T, code strictCode, ids ...string) {
+func (s *deployFixture) block(t *testing.T, code changedCode, ids ...string) {
 	t.Helper()
 	order := s.deploy(t, code, false)
 	for i, id := range ids {
@@ -83,7 +83,7 @@ func renameIf(isWrong bool, name string) string {
 	return map[bool]string{false: name, true: "new" + name}[isWrong] // without a space, so that no run's ID is a word of the new name
 }
 
-func renameStep(name func(i int) string) strictCode {
+func renameStep(name func(i int) string) changedCode {
 	return func(c *flow.Context, _ *flow.Workflow[int, int], i int, isWrong bool) {
 		doNothing(c, renameIf(isWrong, name(i)))
 	}
@@ -116,11 +116,11 @@ func turnDoIntoStep(c *flow.Context, _ *flow.Workflow[int, int], _ int, isWrong 
 
 const (
 	missedCallPrefix = `workflow "order" does not reach the stored call `
-	missedCallRemedy = "sorting the keys of a Go map."
+	missedCallRemedy = "Keep the old code for"
 	blockedRunsPage  = "?queue=-&page=stuck&only=blocked"
 )
 
-func (s *strictFixture) doctorProblems(t *testing.T) (problems []string) {
+func (s *deployFixture) doctorProblems(t *testing.T) (problems []string) {
 	t.Helper()
 	for _, f := range s.requireRun(t, "doctor -flow -json", exitProblemFound).jsonLines(t) {
 		if f["level"] == string(severityBad) {
@@ -154,9 +154,9 @@ func requireLine(t *testing.T, line string, parts ...string) {
 func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 	t.Parallel()
 	long, hostile := strings.Repeat("long ", 150)+"end", "<script>x</script>\n"+unprintable
-	named := func(name string) strictCode { return renameStep(func(int) string { return name }) }
+	named := func(name string) changedCode { return renameStep(func(int) string { return name }) }
 	for name, c := range map[string]struct {
-		code               strictCode
+		code               changedCode
 		difference, remedy string
 	}{
 		"step":    {named("charge"), missedCallPrefix + `"step charge"`, missedCallRemedy},
@@ -164,20 +164,20 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 		"loop":    {renameStep(func(i int) string { return fmt.Sprint("item", 5*i) }), missedCallPrefix + `"step item*"`, missedCallRemedy},
 		"long":    {named(long), missedCallPrefix + `"step ` + long + `"`, missedCallRemedy},
 		"hostile": {named(hostile), missedCallPrefix + `"step <script>x</script>\n\x`, missedCallRemedy},
-		"added":   {addStep, missedCallPrefix + `"step charge", but stops at the new call "step check *"`, "If the new call"},
+		"added":   {addStep, missedCallPrefix + `"step charge", but stops at the new call "step check *"`, `&& !c.HasCall("step check `},
 		"Do":      {turnDoIntoStep, "the checkpoint step mail * cannot be decoded into int", "give the Step a new name"},
-		"member":  {loseMember, `the checkpoint step quote * * has the member "Cents"`, "restore it under that name"},
+		"member":  {loseMember, `the checkpoint step quote * * has the member "Cents"`, "Keep a field with that JSON name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newStrictFixture(t)
+			s := newDeployFixture(t)
 			s.block(t, c.code, "alice", "a", "order-17", hostile)
 
 			problems := s.doctorProblems(t)
 			require.Len(t, problems, 1)
-			requireLine(t, problems[0], "4 runs are blocked by a bug", c.difference, c.remedy, "retry -all")
+			requireLine(t, problems[0], "4 runs are blocked", c.difference, c.remedy, "retry -all")
 			s.requireRun(t, "doctor -flow", exitProblemFound, "4 runs are blocked")
-			s.requireRun(t, "stuck -flow -causes", exitOK, c.difference, "-> If")
+			s.requireRun(t, "stuck -flow -causes", exitOK, c.difference, "-> ")
 			counts := s.requireRun(t, "stuck -flow -causes -json", exitOK).jsonLines(t)
 			require.Len(t, counts, 1)
 			require.EqualValues(t, 4, counts[0]["count"])
@@ -188,7 +188,7 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 			m := s.startMonitor(t)
 			findings, links := m.listItems("?queue=-", "problems")
 			require.Len(t, findings, 1)
-			requireLine(t, findings[0], "4 runs are blocked by a bug", c.difference, c.remedy)
+			requireLine(t, findings[0], "4 runs are blocked", c.difference, c.remedy)
 			m.requireText(links[0], "4 of 4 have this cause")
 			m.requireText(blockedRunsPage+"&cause="+url.QueryEscape(strings.Split(c.difference, `\`)[0]), "4 of 4 have this cause")
 			groups, _ := m.listItems(blockedRunsPage, "causes")
@@ -196,7 +196,7 @@ func TestWrongDeployIsOneLineWithARemedy(t *testing.T) {
 			requireLine(t, groups[0], "4 "+c.difference, c.remedy)
 
 			whole := s.describe(t, "alice").Summary.Outcome
-			require.Contains(t, html.UnescapeString(m.requireText("?queue=-&page=execution&id=alice", "Blocked by a bug")), whole)
+			require.Contains(t, html.UnescapeString(m.requireText("?queue=-&page=execution&id=alice", "<h2>Blocked</h2>")), whole)
 			s.terminalColumns = 80
 			s.requireRun(t, "show -flow alice", exitOK, strings.Split(whole, "\n")...)
 			require.Equal(t, exitOK, s.run(t, "show", "-flow", hostile).code)
@@ -213,7 +213,7 @@ func addStep(c *flow.Context, _ *flow.Workflow[int, int], _ int, isWrong bool) {
 
 func TestCauseOfOneRunWithANewCallSelectsThatRun(t *testing.T) {
 	t.Parallel()
-	s := newStrictFixture(t)
+	s := newDeployFixture(t)
 	s.block(t, addStep, "alice")
 
 	cause := s.requireRun(t, "stuck -flow -causes -json", exitOK).jsonLines(t)[0]["cause"].(string)
@@ -226,7 +226,7 @@ func TestCauseOfOneRunWithANewCallSelectsThatRun(t *testing.T) {
 
 func TestEachDifferenceHasItsOwnLine(t *testing.T) {
 	t.Parallel()
-	s := newStrictFixture(t)
+	s := newDeployFixture(t)
 	s.block(t, func(c *flow.Context, child *flow.Workflow[int, int], i int, isWrong bool) {
 		switch {
 		case i < 3:
@@ -243,9 +243,9 @@ func TestEachDifferenceHasItsOwnLine(t *testing.T) {
 	problems := s.doctorProblems(t)
 	require.Len(t, problems, 7)
 	requireLine(t, problems[0], "3 runs are blocked", `"start */ship"`, missedCallRemedy)
-	requireLine(t, problems[1], "2 runs are blocked", `"Cents"`, "under that name")
+	requireLine(t, problems[1], "2 runs are blocked", `"Cents"`, "with that JSON name")
 	requireLine(t, problems[2], "1 run is blocked", `"step u"`, "retry -yes")
-	requireLine(t, problems[5], "and 2 more differences", "stuck -causes")
+	requireLine(t, problems[5], "and 2 more causes", "stuck -causes")
 	requireLine(t, problems[6], "1 run is blocked", "panic: nil map", "deploy a fix")
 	require.Len(t, s.requireRun(t, "stuck -flow -causes -json", exitOK).jsonLines(t), 8)
 
@@ -253,18 +253,18 @@ func TestEachDifferenceHasItsOwnLine(t *testing.T) {
 	findings, links := m.listItems("?queue=-", "problems")
 	require.Len(t, findings, 5)
 	requireLine(t, findings[0], "3 runs are blocked", `"start */ship"`, missedCallRemedy)
-	requireLine(t, findings[1], "2 runs are blocked", `"Cents"`, "under that name")
-	requireLine(t, findings[3], "4 more differences")
+	requireLine(t, findings[1], "2 runs are blocked", `"Cents"`, "with that JSON name")
+	requireLine(t, findings[3], "4 more causes")
 	requireLine(t, findings[4], "1 run is blocked", "panic: nil map")
 	m.requireText(links[1], "2 of 11 have this cause")
 	groups, _ := m.listItems(blockedRunsPage, "causes")
 	require.Len(t, groups, 8)
 }
 
-func TestMisspeltMemberBlocksAStrictRun(t *testing.T) {
+func TestMisspeltMemberBlocksTheRun(t *testing.T) {
 	t.Parallel()
-	s := newStrictFixture(t)
-	s.engine = storetest.NewEngine(t, s.store, flow.Options{Strict: true})
+	s := newDeployFixture(t)
+	s.engine = storetest.NewEngine(t, s.store, flow.Options{})
 	flow.Register(s.engine, "order", func(c *flow.Context, _ quoteInCents) (quoteInCents, error) {
 		return flow.Step(c, "quote", func(context.Context) (quoteInCents, error) { return quoteInCents{}, context.DeadlineExceeded })
 	})
@@ -280,6 +280,6 @@ func TestMisspeltMemberBlocksAStrictRun(t *testing.T) {
 
 	problems := s.doctorProblems(t)
 	require.Len(t, problems, 2)
-	requireLine(t, problems[0], `rewind the run to "step quote", and resolve it again`, `"Cent"`, "under that name")
+	requireLine(t, problems[0], `rewind the run to "step quote", and resolve it again`, `"Cent"`, "with that JSON name")
 	requireLine(t, problems[1], `the input of workflow "order" has the member "Cent"`, "terminate the run, and start another")
 }

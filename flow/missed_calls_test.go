@@ -18,8 +18,6 @@ import (
 
 // The tests below follow the remedies in the errors of blocked runs word for word.
 
-const readBothNames = "If the signal was renamed, read both names"
-
 // requireRemedy requires that the error of the blocked run and the error of CheckReplay have the same remedy, and returns it.
 func (s *rewindSaga) requireRemedy(parts ...string) string {
 	s.t.Helper()
@@ -49,7 +47,12 @@ func (s *rewindSaga) requireBothRunsFinish(effects ...string) {
 	require.ElementsMatch(s.t, effects, s.effects.all())
 }
 
-// guardedAddition is the function that the remedy for an added call describes.
+// oldOrNew is the function that the remedy for an added or a renamed call describes.
+func oldOrNew(missed, added string, oldCode, newCode call) call {
+	return ifHasCall(missed, ifHasCall(added, newCode, oldCode), newCode)
+}
+
+// guardedAddition makes the added call in new runs, and in the runs that have stored it.
 func guardedAddition(before call, name string, added, after call) call {
 	return func(c *flow.Context) error {
 		v := flow.Version(c, 1)
@@ -78,7 +81,7 @@ func TestErrorNamesTheAddedCallAndItsGuard(t *testing.T) {
 		code, name string
 		effects    []string
 	}
-	strictCases(t, map[string]addition{
+	rewindVariants(t, map[string]addition{
 		"step":   {"check", "step check", []string{"check"}},
 		"action": {"charge fee", "step fee", []string{"charge fee"}},
 		"sleep":  {"sleep pause", "sleep pause", nil},
@@ -92,15 +95,29 @@ func TestErrorNamesTheAddedCallAndItsGuard(t *testing.T) {
 		require.NoError(t, s.e.Signal(s.ctx(), "later", "x", 0, ""))
 		s.signal("shipped")
 
-		s.requireRemedy(fmt.Sprintf("If the new call %q was added, ", tc.name), fmt.Sprintf("v >= n || c.HasCall(%q)", tc.name))
+		s.requireBlocked(missesCall("action a")+fmt.Sprintf(", but stops at the new call %q\n", tc.name), s.effects.all()...)
+		s.requireRemedy(fmt.Sprintf(`Keep the old code for these runs: if c.HasCall("action a") && !c.HasCall(%q) { ... }`, tc.name))
 
-		s.deploy(guardedAddition(s.step("first"), tc.name, added, rest))
+		s.deploy(s.step("first"), oldOrNew("action a", tc.name, rest, inOrder(added, rest)))
 		s.requireBothRunsFinish(append(tc.effects, "first", "first", "charge a", "charge a")...)
 	})
 }
 
+// A replay marks an action's Keep as reached together with the action, although the function may stop before that Keep.
+func TestErrorNamesTheAddedCallBeforeAKeep(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
+		rest := inOrder(s.step("pack"), keepActions, awaitParcel)
+		s.begin(s.charge("a"), rest)
+		s.deploy(s.charge("a"), s.step("check"), rest)
+		s.signal("shipped")
+
+		s.requireBlocked(missesCall("step pack")+`, but stops at the new call "step check"`, s.effects.all()...)
+		s.requireRemedy(`if c.HasCall("step pack") && !c.HasCall("step check") { ... }`)
+	})
+}
+
 func TestErrorGuardsAnAddedChildByItsID(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		rest := inOrder(s.charge("a"), awaitParcel)
 		s.begin(rest)
 		e := s.newEngine()
@@ -108,10 +125,10 @@ func TestErrorGuardsAnAddedChildByItsID(t *testing.T) {
 		s.startLater()
 		s.signal("shipped")
 
-		s.requireRemedy(`If the new call "start c" was added`, `v >= n || c.HasCall("start " + the child's ID)`)
+		s.requireRemedy(`!c.HasCall("start " + the child's ID)`)
 
 		e = s.newEngine()
-		s.deployOn(e, guardedAddition(inOrder(), "start c", s.child(e, "c", s.step("child")), rest))
+		s.deployOn(e, oldOrNew("action a", "start c", rest, inOrder(s.child(e, "c", s.step("child")), rest)))
 		s.requireBothRunsFinish("child", "charge a", "charge a")
 	})
 }
@@ -126,9 +143,9 @@ func TestErrorNamesOnlyANewCallThatHidesTheStoredOne(t *testing.T) {
 			return inParallel(inOrder(s.child(e, "c", waitFor("end")), s.step("after the child")), stepsCode(names...)(s, e))
 		}
 	}
-	const noNewCall = "If the stored call was"
-	strictCases(t, map[string]change{
-		"another branch moves on": {withSibling("pay"), withSibling("check", "pay"), `If the new call "step check" was added`},
+	const noNewCall = "Keep the old code for the runs that have made this call"
+	rewindVariants(t, map[string]change{
+		"another branch moves on": {withSibling("pay"), withSibling("check", "pay"), `Keep .* && !c.HasCall."step check"`},
 		"the branch has ended":    {withSibling("pay"), withSibling(), noNewCall},
 		"the stop comes later": {
 			func(s *rewindSaga, e *flow.Engine) call {
@@ -155,7 +172,7 @@ func TestHasCallRestoresARenamedRemovedOrMovedCall(t *testing.T) {
 		wrong   []string
 		effects []string
 	}
-	strictCases(t, map[string]change{
+	rewindVariants(t, map[string]change{
 		"renamed": {[]string{"new", "wait shipped"}, []string{"old", "new"}},
 		"removed": {[]string{"wait shipped"}, []string{"old"}},
 		"moved":   {[]string{"wait shipped", "old"}, []string{"old", "old"}},
@@ -167,7 +184,7 @@ func TestHasCallRestoresARenamedRemovedOrMovedCall(t *testing.T) {
 		s.startLater()
 		s.signal("shipped")
 
-		s.requireRemedy(`make it in its old place, instead of any replacement, whenever c.HasCall("step old") is true`)
+		s.requireRemedy(`: if c.HasCall("step old") `)
 
 		s.deploy(ifHasCall("step old", inOrder(right, waitFor("end")), wrong))
 		require.NoError(t, errors.Join(s.e.Signal(s.ctx(), "r", "end", 0, ""), s.e.Signal(s.ctx(), "later", "end", 0, "")))
@@ -176,21 +193,19 @@ func TestHasCallRestoresARenamedRemovedOrMovedCall(t *testing.T) {
 }
 
 func TestErrorOfARenamedSignalAdvisesReadingBothNames(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		poll := func(c *flow.Context) error { _, err := flow.WaitForSignal[int](c, "sent", -1); return err }
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("a"), awaitParcel)
 		s.deploy(s.charge("a"), waitFor("sent"))
 		s.signal("sent")
 		s.advance(parcelTimeout)
 
-		remedy := s.requireRemedy(readBothNames, "if it returns an error, poll the new name with a negative timeout", "#renaming-a-signal")
-		require.NotContains(t, remedy, `HasCall("signal shipped`)
+		require.Regexp(t, "^If you renamed the signal, read both names", s.requireRemedy("#renaming-a-signal"))
 
-		s.deploy(s.charge("a"), func(c *flow.Context) error {
+		s.deploy(expectSignals("sent"), s.charge("a"), func(c *flow.Context) error {
 			if err := awaitParcel(c); !errors.Is(err, flow.ErrTimeout) {
 				return err
 			}
-			return poll(c)
+			return pollFor("sent")(c)
 		})
 		s.advance(time.Minute)
 		s.requireOutcome("DONE", "charge a")
@@ -198,13 +213,13 @@ func TestErrorOfARenamedSignalAdvisesReadingBothNames(t *testing.T) {
 }
 
 func TestErrorOfARenamedSourceAdvisesReadingBothNames(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.charge("a"), selectsSignals("shipped"))
 		s.deploy(s.charge("a"), selectsSignals("sent"))
 		s.signal("sent")
 		s.advance(time.Hour)
 
-		require.NotContains(t, s.requireRemedy(readBothNames, "keep both among the sources", "#renaming-a-signal"), "HasCall")
+		require.NotContains(t, s.requireRemedy("Keep that signal among the sources, beside any new name"), "HasCall")
 
 		s.deploy(s.charge("a"), selectsSignals("shipped", "sent"))
 		s.advance(time.Minute)
@@ -212,39 +227,49 @@ func TestErrorOfARenamedSourceAdvisesReadingBothNames(t *testing.T) {
 	})
 }
 
-func TestVersionKeepsARemovedWaitForOlderRuns(t *testing.T) {
-	type code = func(ship intWorkflow) call
-	waitsForSignal := func(intWorkflow) call { return waitFor("x") }
-	strictCases(t, map[string][2]code{
-		"signal":     {waitsForSignal, func(intWorkflow) call { return inOrder() }},
-		"Child.Wait": {func(w intWorkflow) call { return awaitsChild(w, "c") }, func(w intWorkflow) call { return startsChild(w, "c") }},
-	}, func(t *testing.T, s *rewindSaga, code [2]code) {
+func TestVersionKeepsARemovedWaitForAChild(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
 		e := s.newEngine()
-		s.beginOn(e, code[0](registerProcedure(e, "ship", inOrder())), awaitParcel)
-		s.signal("x")
+		s.beginOn(e, awaitsChild(registerProcedure(e, "ship", inOrder()), "c"), awaitParcel)
 		e = s.newEngine()
-		s.deployOn(e, code[1](registerProcedure(e, "ship", inOrder())), awaitParcel)
+		s.deployOn(e, startsChild(registerProcedure(e, "ship", inOrder()), "c"), awaitParcel)
 		s.signal("shipped")
 
-		require.NotContains(t, s.requireRemedy("removed, let older runs keep it with flow.Version"), "HasCall")
+		s.requireRemedy("v := flow.Version(c, n), and wait if v < n")
 
 		e = s.newEngine()
-		s.deployOn(e, keptForOlderRuns(code[0](registerProcedure(e, "ship", inOrder())), awaitParcel))
+		s.deployOn(e, keptForOlderRuns(awaitsChild(registerProcedure(e, "ship", inOrder()), "c"), awaitParcel))
 		s.advance(time.Minute)
 		s.requireOutcome("DONE")
 	})
 }
 
-func TestVersionKeepsAnAddedReturnFromOlderRuns(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestErrorOfARemovedLastCallAllowsForThat(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		rest := inOrder(s.step("ship"), awaitParcel)
+		s.begin(sleepFor("cool off", time.Hour), rest)
+		s.deploy(rest)
+		s.startLater()
+		s.clock.Advance(time.Hour)
+		s.signal("shipped")
+
+		s.requireRemedy(`if c.HasCall("sleep cool off") && !c.HasCall("step ship") { ... } If you removed or moved`)
+
+		s.deploy(ifHasCall("sleep cool off", sleepFor("cool off", time.Hour)), rest)
+		s.requireBothRunsFinish("ship", "ship")
+	})
+}
+
+func TestHasCallKeepsAnAddedReturnFromOlderRuns(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		rest := inOrder(s.charge("a"), awaitParcel)
 		s.begin(rest)
 		s.deploy(rejectOrder, rest)
 		s.signal("shipped")
 
-		s.requireRemedy("If a return or another call was added before it, begin the function with v := flow.Version(c, n)", "only if v >= n")
+		s.requireRemedy(`Keep the old code for the runs that have made this call: if c.HasCall("action a") { ... }`)
 
-		s.deploy(versioned(1, rejectOrder, rest))
+		s.deploy(ifHasCall("action a", rest, rejectOrder, rest))
 		s.advance(time.Minute)
 		s.requireOutcome("DONE", "charge a")
 	})
@@ -258,15 +283,17 @@ func TestCheckReplayNamesARemedyForEachConflict(t *testing.T) {
 	trial := sleepFor("trial", time.Hour)
 	pause := sleepFor("pause", time.Hour)
 	noSlot := new(stepJournal).step("a")
-	const addition = "If a branch or a source of Select was added, begin the function with v := flow.Version(c, n)"
+	const addition = "If you added a branch or a source of Select, begin the function with v := flow.Version(c, n)"
 	mongotest.SkipIfShort(t, "sends many commands")
 	withWaitingJob(t, func(t *testing.T, f *fixture, j *waitingJob) {
 		for id, tc := range map[string]change{
-			"added call":   {trial, inOrder(pause, trial), guardedAddition(inOrder(), "sleep pause", pause, trial), `c.HasCall("sleep pause")`},
+			"added call": {
+				trial, inOrder(pause, trial), oldOrNew("sleep trial", "sleep pause", trial, inOrder(pause, trial)), `c.HasCall("sleep pause")`,
+			},
 			"renamed call": {trial, pause, ifHasCall("sleep trial", trial, pause), `c.HasCall("sleep trial")`},
 			"added branch": {trial, inParallel(trial, pause), versioned(1, inParallel(trial, pause), trial), addition},
-			"lost source":  {selectsSignals("a", "b"), selectsSignals("a"), selectsSignals("a", "b"), "keep it among the sources"},
-			"lost Ticket":  {awaitsSlot("a"), noSlot, keptForOlderRuns(awaitsSlot("a"), inOrder()), "If the step's Ticket was changed or removed"},
+			"lost source":  {selectsSignals("a", "b"), selectsSignals("a"), selectsSignals("a", "b"), "among the sources"},
+			"lost Ticket":  {awaitsSlot("a"), noSlot, keptForOlderRuns(awaitsSlot("a"), inOrder()), "Keep the step's old Ticket"},
 		} {
 			j.suspend(f, id, tc.before)
 
@@ -290,15 +317,14 @@ func returning[T any](s *rewindSaga, name string, result T) call {
 }
 
 func TestErrorOfADoThatHasBecomeAStep(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("mail"), awaitParcel)
 		s.deploy(returning(s, "mail", "receipt"), awaitParcel)
 		s.startLater()
 		s.signal("shipped")
 
-		remedy := s.requireRemedy("turned Do into Step, give the Step a new name", `make the Do instead whenever c.HasCall("step mail") is true`)
-		require.NotContains(t, remedy, "decodes both forms")
+		remedy := s.requireRemedy("turned Do into Step, give the Step a new name", `keep the Do for these runs: if c.HasCall("step mail")`)
+		require.NotContains(t, remedy, "reads both forms")
 
 		s.deploy(ifHasCall("step mail", s.step("mail"), returning(s, "mail 2", "receipt")), awaitParcel)
 		s.requireBothRunsFinish("mail", "mail")
@@ -326,7 +352,7 @@ func TestTypeThatDecodesBothFormsContinuesTheRunsOfBothDeploys(t *testing.T) {
 		Currency string
 	}
 	euros := money{1, "EUR"}
-	strictCases(t, map[string]func(s *rewindSaga) [3]call{
+	rewindVariants(t, map[string]func(s *rewindSaga) [3]call{
 		"field": func(s *rewindSaga) [3]call {
 			return [3]call{returning(s, "q", field[int]{1}), returning(s, "q", field[money]{euros}), returning(s, "q", field[eitherCents]{})}
 		},
@@ -339,7 +365,7 @@ func TestTypeThatDecodesBothFormsContinuesTheRunsOfBothDeploys(t *testing.T) {
 		s.startLater()
 		s.signal("shipped")
 
-		s.requireRemedy("a type that decodes both forms")
+		s.requireRemedy("an UnmarshalJSON method that reads both forms")
 
 		s.deploy(code(s)[2], awaitParcel)
 		s.requireBothRunsFinish("q", "q")
@@ -347,7 +373,7 @@ func TestTypeThatDecodesBothFormsContinuesTheRunsOfBothDeploys(t *testing.T) {
 }
 
 func TestOnlyAPriceThatAStepHasReadSurvivesADeploy(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		credits := func(price int) call {
 			return func(c *flow.Context) error {
 				stored, err := flow.Step(c, "price", func(context.Context) (int, error) { return price, nil })
@@ -364,10 +390,10 @@ func TestOnlyAPriceThatAStepHasReadSurvivesADeploy(t *testing.T) {
 	})
 }
 
-// The tests below cover strict runs that an operator has repaired.
+// The tests below cover runs that an operator has repaired.
 
-func TestStrictRunNeedNotReachTheExceptionsOfRewinds(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunNeedNotReachTheExceptionsOfRewinds(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("tax"), s.charge("a"), s.step("mail"), awaitParcel)
 
 		s.rewind("step tax", "step a", "step mail", "signal shipped#1")
@@ -381,8 +407,8 @@ func TestStrictRunNeedNotReachTheExceptionsOfRewinds(t *testing.T) {
 	})
 }
 
-func TestStrictRunProtectsAnExceptionOnceItHasReachedIt(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestRunProtectsAnExceptionOnceItHasReachedIt(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("tax"), awaitParcel, s.step("pay"), waitFor("end"))
 		s.signal("shipped")
 		s.rewind("step tax", "signal shipped#1", "step pay")
@@ -395,20 +421,61 @@ func TestStrictRunProtectsAnExceptionOnceItHasReachedIt(t *testing.T) {
 	})
 }
 
-func TestCancelledStrictRunStillReachesAnExceptionToUndoIt(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(s.step("tax"), s.step("check"), s.payment("pay"), s.orRefund(awaitParcel))
+func TestRunIsBlockedIfItWouldEndBeforeAKeptCall(t *testing.T) {
+	type ending struct {
+		status string
+		end    func(s *rewindSaga)
+	}
+	rewindVariants(t, map[string]ending{
+		"cancellation": {"CANCELLED", func(s *rewindSaga) { require.NoError(s.t, s.e.Cancel(s.ctx(), "r")) }},
+		"failure":      {"FAILED", func(s *rewindSaga) { s.decline("check") }},
+	}, func(t *testing.T, s *rewindSaga, tc ending) {
+		s.begin(s.charge("a"), s.step("tax"), s.request("check"), s.payment("pay"), s.orRefund(awaitParcel))
 		s.rewind("step tax", "step pay")
-		require.NoError(t, s.e.Cancel(s.ctx(), "r"))
+		tc.end(s)
+		effects := []string{"charge a", "tax", "check", "pay", "tax", "refund a"}
 
 		s.proceed()
+		s.advance(time.Hour)
+		s.requireBlocked("the run would end "+tc.status+` without reaching "step pay", which a rewind has kept`+"\nUndo", effects...)
 
-		s.requireOutcome("CANCELLED", "tax", "check", "pay", "tax", "check", "refund")
+		require.NoError(t, s.e.Terminate(s.ctx(), "r", "refunded by hand"))
+		s.requireOutcome("FAILED", effects...)
+		s.requireActions("a undone")
 	})
 }
 
-func TestRewindFreesAStrictRunFromAnUnreachableCheckpoint(t *testing.T) {
-	strictVariant(t, func(t *testing.T, s *rewindSaga) {
+func TestOnlyAKeptStepOrChildThatHasSucceededBlocksTheEnd(t *testing.T) {
+	type kept struct {
+		code   func(s *rewindSaga, e *flow.Engine) call
+		name   string
+		status string
+	}
+	ignoringError := func(inner call) call { return func(c *flow.Context) error { _ = inner(c); return nil } }
+	rewindVariants(t, map[string]kept{
+		"step":   {stepsCode("b"), "step b", "RETRYING"},
+		"child":  {stepsCode("child c"), "start c", "RETRYING"},
+		"action": {stepsCode("charge b"), "step b", "FAILED"},
+		"sleep":  {stepsCode("sleep b"), "sleep b", "FAILED"},
+		"failed step": {func(s *rewindSaga, _ *flow.Engine) call {
+			s.decline("b")
+			return ignoringError(s.request("b"))
+		}, "step b", "FAILED"},
+		"failed child": {func(s *rewindSaga, e *flow.Engine) call { return ignoringError(s.child(e, "c", rejectOrder)) }, "start c", "FAILED"},
+	}, func(_ *testing.T, s *rewindSaga, tc kept) {
+		e := s.newEngine()
+		s.beginOn(e, s.request("check"), tc.code(s, e), awaitParcel)
+		s.rewind("step check", tc.name)
+		s.decline("check")
+
+		s.proceed()
+
+		s.requireStatus(s.e, "r", tc.status)
+	})
+}
+
+func TestRewindFreesARunFromAnUnreachableCheckpoint(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.begin(s.step("a"), s.step("stray"), awaitParcel)
 		s.deploy(s.step("a"), awaitParcel)
 		s.signal("shipped")
@@ -421,9 +488,8 @@ func TestRewindFreesAStrictRunFromAnUnreachableCheckpoint(t *testing.T) {
 	})
 }
 
-func TestStrictRunIsNotResumedAfterItHasRepliedWithAFailure(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+func TestRunIsNotResumedAfterItHasRepliedWithAFailure(t *testing.T) {
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		s.decline("pay")
 		s.begin(func(c *flow.Context) (payErr error) {
 			err := flow.Answer(c, "add", 0, func(int) (isPaid bool) { payErr = s.request("pay")(c); return payErr == nil })
@@ -433,13 +499,12 @@ func TestStrictRunIsNotResumedAfterItHasRepliedWithAFailure(t *testing.T) {
 		s.drain(s.e)
 		s.requireOutcome("FAILED")
 
-		require.Equal(t, isStrict, errors.Is(s.operator.Resume(s.ctx(), "r"), flow.ErrFinished))
+		require.ErrorIs(t, s.operator.Resume(s.ctx(), "r"), flow.ErrFinished)
 	})
 }
 
 func TestStepThatKillsEachProcessCanBeResolved(t *testing.T) {
-	strictCases(t, map[string]bool{"strict": true, "default": false}, func(t *testing.T, s *rewindSaga, isStrict bool) {
-		s.opts.Strict = isStrict
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		require.InDelta(t, 11, crashUntilDeadLettered(s.fixture, "r"), 1, "storing the step must not reset the count of crashes")
 		require.NotEmpty(t, s.describe(s.operator, "r").DeadLetter)
 		s.e = s.newEngine()
@@ -473,32 +538,6 @@ func TestUnfinishedChildOfADeletedRunBlocksTheNewParent(t *testing.T) {
 		s.drain(e)
 		s.advance(time.Minute)
 		s.requireOutcome("WAITING", "child", "child")
-	})
-}
-
-func TestDefaultModeLogsAnActionThatTheFunctionHasMissed(t *testing.T) {
-	mongotest.SkipIfShort(t, "sends many commands")
-	endings := map[string]call{"returns": inOrder(), "fails": rejectOrder, "continues": continueAsNew}
-	rewindCases(t, endings, func(t *testing.T, s *rewindSaga, end call) {
-		s.begin(s.chargeAs("monthly fee", "fee"), keepActions, sleepFor("month", billingMonth), end)
-
-		s.deploy(s.chargeAs("fee", "fee"), keepActions, sleepFor("month", billingMonth), end)
-		s.advance(billingMonth)
-
-		require.Regexp(t, `level=ERROR msg="[^"]*without reaching actions[^"]*" run=r workflow=w steps="\\"monthly fee\\""`, s.log.String())
-	})
-}
-
-func TestDefaultModeLogsAnActionThatIsUndoneUnreached(t *testing.T) {
-	mongotest.SkipIfShort(t, "a variant")
-	rewindTest(t, func(t *testing.T, s *rewindSaga) {
-		s.begin(s.charge("a"), awaitParcel)
-
-		s.deploy(rejectOrder, s.charge("a"), awaitParcel)
-		s.signal("shipped")
-
-		s.requireOutcome("FAILED", "charge a", "refund a")
-		require.Contains(t, s.log.String(), "without reaching actions")
 	})
 }
 

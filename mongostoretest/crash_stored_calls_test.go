@@ -18,8 +18,8 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// TestCrashNeverBlocksStrictSaga checks that no crash leaves stored calls that unchanged code would miss.
-func TestCrashNeverBlocksStrictSaga(t *testing.T) {
+// TestCrashNeverBlocksASaga checks that no crash leaves stored calls that unchanged code would miss.
+func TestCrashNeverBlocksASaga(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "runs a workflow about 90 times")
 	const want = "kid DONE, r CANCELLED; book deposit, book room, book seat, kid pack, r quote 7, release room as #room, release seat as #seat"
@@ -28,7 +28,7 @@ func TestCrashNeverBlocksStrictSaga(t *testing.T) {
 		t.Cleanup(effects.reset)
 		store, err := mongostore.New(client, mongostore.Config{Database: db, Clock: clock, Logger: slog.New(slog.NewTextHandler(logs, nil))})
 		require.NoError(t, err)
-		engine, err := flow.New(store, flow.Options{Strict: true})
+		engine, err := flow.New(store, flow.Options{})
 		require.NoError(t, err)
 		s := scene{effects, engine, clock}
 		outcome := func(ctx context.Context) (any, error) {
@@ -44,13 +44,13 @@ func TestCrashNeverBlocksStrictSaga(t *testing.T) {
 			trials++
 			return got, err
 		}
-		calls := steps{startStep(registerStrictSaga(s), 0, flow.StartOptions{}), s.storeRequest, s.cancelAndConfirm}
+		calls := steps{startStep(registerBookingSaga(s), 0, flow.StartOptions{}), s.storeRequest, s.cancelAndConfirm}
 		return mongostoretest.App{Relays: []mongostoretest.Relay{engine}, Steps: calls, Outcome: outcome}
 	})
 	t.Logf("%d trials", trials)
 }
 
-// booking is a struct, so that Options.Strict compares its members.
+// booking is a struct, so that a replay compares its members.
 type booking struct{ Item string }
 
 func registerBookAction(s scene) *flow.Action[booking, booking] {
@@ -68,7 +68,7 @@ func registerBookAction(s scene) *flow.Action[booking, booking] {
 	})
 }
 
-func registerStrictSaga(s scene) *job {
+func registerBookingSaga(s scene) *job {
 	book := registerBookAction(s)
 	kid := s.register("kid", func(c *flow.Context, _ int) error { return s.record(c, "pack") })
 	return s.register("job", func(c *flow.Context, _ int) error {
