@@ -17,7 +17,10 @@ import (
 
 // intendedChanges has, by file, the facts that no longer hold, and for which the changelog has an upgrade step.
 var intendedChanges = map[string][]string{
-	"features-command.txt": {"list -json -unreached-payments: exit code 0"},
+	"features-command.txt": {
+		"list -json -unreached-payments: exit code 0",
+		"show -flow: field .state.orphans[] string", // this suite's rerun and rewind now keep their periods, and so leave none to delete
+	},
 	"sagas-command.txt": {
 		"list -json -unreached-payments: exit code 0",
 		"list -json -unreached-payments: rows [unreached]",
