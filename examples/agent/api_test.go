@@ -110,3 +110,12 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 	require.Equal(t, "WAITING", run.Summary.Status)
 	require.Contains(t, s.do(http.MethodGet, "/runs/new/events").Body.String(), `"outcome":"unreadable"`)
 }
+
+func TestAnotherQuestionUnderTheSameIDIsAConflict(t *testing.T) {
+	t.Parallel()
+	s := newService(t, echoTool)
+	s.mustPut("/runs/r/start?question=why")
+	s.mustPut("/runs/r/start?question=why")
+
+	require.Equal(t, http.StatusConflict, s.put("/runs/r/start?question=how").Code)
+}

@@ -37,7 +37,7 @@ func TestDraftIsDiscardedAfter48Hours(t *testing.T) {
 	s.clock.RunFor(t, time.Second, s.Engine)
 
 	mongostoretest.RequireStatus(t, s.Store(), "ignored", "DONE")
-	require.Equal(t, "discard(draft(summarize(search(ignored))))\n", s.put("/runs/ignored").Body.String())
+	require.Equal(t, "discard(draft(summarize(search(ignored))))\n", s.put("/runs/ignored?question=ignored").Body.String())
 	require.Equal(t, []string{"draft(summarize(search(approved)))"}, calls["publish"])
 	require.Len(t, calls["draft"], 2, "a replay calls no tool")
 	require.Equal(t, []string{"2024-01-02T00:00:00Z", "2024-01-03T00:00:00Z"}, calls["digest"])
@@ -143,7 +143,7 @@ func TestCancelDoesNotHideAPublication(t *testing.T) {
 	s.mustPut("/runs/r/approve")
 	s.clock.RunFor(t, time.Minute, s.Engine)
 
-	require.Equal(t, "publish(draft(summarize(search(q))))\n", s.put("/runs/r").Body.String())
+	require.Equal(t, "publish(draft(summarize(search(q))))\n", s.put("/runs/r?question=q").Body.String())
 }
 
 // registerVersion0 registers the workflows as they were before they had a stream. Each run stops at the tool that its ID names.
