@@ -54,7 +54,7 @@ func TestShowExplainsSelectAndTimeout(t *testing.T) {
 	s.requireRun(t, "show -flow r", exitOK, `why         waiting for select verdict (signal approve, signal reject\x1b]0;x\a), child kid`+"\n",
 		"\nselect verdict: signal approve  waiting for", "\ndeadline  the run times out in")
 	s.requireRun(t, "signal r aprove", exitDryRun, "is waiting for the signal")
-	s.requireRun(t, "cancel r", exitDryRun, "also cancels its unfinished children")
+	s.requireRun(t, "cancel r", exitDryRun, "also cancels its attached children")
 	require.NotContains(t, s.requireRun(t, "cancel kid", exitDryRun).err, "children")
 
 	s.clock.Advance(time.Hour)
@@ -73,7 +73,7 @@ func TestTerminatedRunHasYetToCancelItsChildren(t *testing.T) {
 			t.Parallel()
 			s := newFlowFixture(t, mongostore.Config{}, "")
 			s.raceChild(t, flow.StartOptions{})
-			s.requireRun(t, "terminate r -yes", exitOK, "also cancels its unfinished children")
+			s.requireRun(t, "terminate r -yes", exitOK, "also cancels its attached children")
 			s.clock.Advance(time.Hour) // the command commits in real time
 			const pending = "terminated, and an event has yet to cancel its children; "
 			shown := s.requireRun(t, "show -flow -json r", exitOK, pending+"due but unclaimed").jsonLines(t)[0]
