@@ -110,7 +110,7 @@ func blockedOrders() map[string]blockedOrder {
 		},
 		"items": {
 			reverseItems, "go", valid, nil,
-			`workflow "order" has changed the order of its items, so another item reaches the call "step ship *"`, "Keep the items in the order",
+			`workflow "order" has changed the order of its items, so another item reaches the call "step ship *"`, "Give the items a fixed order",
 		},
 		"role": {
 			turnStepIntoAction, "go", valid, nil,
@@ -122,7 +122,7 @@ func blockedOrders() map[string]blockedOrder {
 		},
 		"undecodable": {
 			changeNothing, "go", []string{`"a"`, `{"Cents":true}`, `{"Cents":1.5}`}, nil,
-			`because the signal "go" cannot be decoded into main.quoteInCents: *`, "discard-signals",
+			`because the signal "go" cannot be decoded into main.quoteInCents`, "discard-signals",
 		},
 		"renamed field": {
 			changeNothing, "go", []string{`{"Cent":1}`, `{"Euros":1,"Tax":2}`}, nil,
@@ -153,7 +153,7 @@ func TestUnexpectedSignalsAreOneGroupWithTheirRisk(t *testing.T) {
 		require.NoError(t, s.engine.Cancel(t.Context(), id))
 	}
 	s.drain(t)
-	s.requireOneGroup(t, `"signal stop *#*", because the signal "go" is unexpected`, `c.ExpectSignals("go")`, "could undo the run's actions")
+	s.requireOneGroup(t, `"signal stop *#*", because the signal "go" is unexpected`, `c.ExpectSignals("go")`, "the run may undo its actions")
 }
 
 func TestLostWinnersOfASelectAreOneGroup(t *testing.T) {

@@ -46,7 +46,7 @@ var differenceErrors = []*regexp.Regexp{
 	withRemedy(`action "` + escapedText + `" of step ` + quotedName + ` is not registered in this engine`),
 	withRemedy(`the run has version \d+, but this engine's code has version \d+`),
 	withRemedy(`the workflow has not reached its next calls within a minute`),
-	withRemedy(heldWait + undecodable),
+	withRemedy(heldWait + ` cannot be decoded into .*?(?P<omitted>: .*)?`),
 	withRemedy(heldWait + ` cannot be read: (?P<any>.*?)(?:, which .* does not read, and lacks .*, which would be zero)?`),
 	withRemedy(heldWait + ` .*`),
 	withRemedy(storedValue + ` has the member "(?P<detail>` + escapedText + `)", which the type .* would lose`),
@@ -100,6 +100,8 @@ func maskPart(kind, part, runID string) string {
 		return maskCall(part, runID)
 	case "name":
 		return maskName(part, escapedID)
+	case "omitted": // only some of the runs have this part
+		return ""
 	case "detail":
 		return Group(elementIndex.ReplaceAllString(part, "${1}*"))
 	}

@@ -66,7 +66,8 @@ func TestDifferenceGroupsEachKindOfError(t *testing.T) {
 		{`the run has version 2, but this engine's code has version 1`, `the run has version 2, but this engine's code has version 1`},
 		{`the workflow has not reached its next calls within a minute`, `the workflow has not reached its next calls within a minute`},
 		{heldText + `"note alice" is unexpected`, heldGroup + `"note *" is unexpected`},
-		{heldText + `"paid" cannot be decoded into T: parsing "x": a` + "\nIf b", heldGroup + `"paid" cannot be decoded into T: *`},
+		{heldText + `"paid" cannot be decoded into T`, heldGroup + `"paid" cannot be decoded into T`},
+		{heldText + `"paid" cannot be decoded into T: the member "a.3" is not of type int`, heldGroup + `"paid" cannot be decoded into T`},
 		{heldText + `"paid" cannot be read: the object at "/a/3" has ["x" "y"]` + lacks, heldGroup + `"paid" cannot be read: *` + lacks},
 		{heldText + `"paid" cannot be read: the payload has ["a very long...`, heldGroup + `"paid" cannot be read: *`},
 		{heldText + `"piad" is unread`, heldGroup + `"piad" is unread`}, // the error of an older run
@@ -95,6 +96,12 @@ func TestAdviceOmitsALineThatDescribesOneRun(t *testing.T) {
 	require.Equal(t, []string{"Fix it.", "If not, stop."}, ParseDifference(cause+"\nFix it.\nIf not, stop.", "r").Advice())
 	require.Equal(t, []string{"Fix it."}, ParseDifference(cause+"\nFix it.\nIts error is: a\nIf b", "r").Advice())
 	require.Empty(t, ParseDifference(cause, "r").Advice())
+}
+
+func TestHeldWaitWithADeadlineKeepsBothLinesOfItsAdvice(t *testing.T) {
+	t.Parallel()
+	const cause = `workflow "w" holds the wait "signal a#1", because the signal "a" cannot be decoded into T: the member "b" is no int`
+	require.Equal(t, []string{"Fix it.", "If not, stop."}, ParseDifference(cause+"\nFix it.\nIf not, stop.", "r").Advice())
 }
 
 func TestUnusableResultsAreGroupedByCallAndField(t *testing.T) {
