@@ -206,16 +206,17 @@ func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
 // blockIfRoleChanged blocks the run if a deploy has turned a step that has begun into an action, or the reverse. The workflow function
 // undoes steps, and the engine undoes actions, so after such a change a charge could be refunded twice or not at all.
 func (c *Context) blockIfRoleChanged(s *step) {
-	const format = "%q has begun as %s, but is now %s\nGive the new call another name, and keep the old one for these runs: if %s { ... }"
+	const format = "%q has begun as %s, but is now %s\n" +
+		"Give the new call another name, and keep the old one for these runs: if c.HasCall(%q) { ... }"
 	a := c.activation
 	if s.role != runformat.ActionRole && a.history.HasActions() && a.history.Get(runformat.ActionKind.Call(s.name)) != nil {
-		c.stopIf(bugf(format, s.name, "an action", "a step", hasCallExpression(runformat.ActionKind.Call(s.name))))
+		c.stopIf(bugf(format, s.name, "an action", "a step", runformat.ActionKind.Call(s.name)))
 	}
 	if !s.needsRecord() {
 		return
 	}
 	if role, hasBegun := a.storedRole(runformat.StepCall(s.name, 0)); hasBegun && role != runformat.ActionRole {
-		c.stopIf(bugf(format, s.name, "a step", "an action", hasCallExpression(runformat.StepCall(s.name, 0))))
+		c.stopIf(bugf(format, s.name, "a step", "an action", runformat.StepCall(s.name, 0)))
 	}
 }
 

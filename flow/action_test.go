@@ -764,8 +764,9 @@ func TestEngineWithoutAnOpenActionDoesNotCallTheFunction(t *testing.T) {
 		require.ErrorContains(t, s.e.CheckReplay(s.ctx(), "r"), cause)
 		s.cancel()
 		s.requireBlocked(cause, "charge a")
+		require.Contains(t, s.describe(s.e, "r").Summary.Outcome, `keep it for these runs: if c.HasCall("action a") { ... }`)
 
-		s.deploy(s.charge("a"), awaitParcel)
+		s.deploy(ifHasCall("action a", s.charge("a")), awaitParcel)
 		s.advance(10 * time.Second)
 
 		s.requireOutcome("CANCELLED", "charge a", "refund a")

@@ -325,8 +325,9 @@ func (a *activation) checkRegistrations() error {
 	for _, action := range a.actions() {
 		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
 			const format = "action %q of step %q is not registered in this engine\n" +
-				"Keep it registered under that name, with its old functions, until these runs have finished."
-			return &bugError{fmt.Sprintf(format, action.Action, action.Step), true}
+				"Keep it registered under that name, with its old functions, until these runs have finished.\n" +
+				"If you removed its call too, keep it for these runs: if c.HasCall(%q) { ... }"
+			return &bugError{fmt.Sprintf(format, action.Action, action.Step, runformat.ActionKind.Call(action.Step)), true}
 		}
 	}
 	return nil

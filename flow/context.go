@@ -50,10 +50,14 @@ func (c *Context) RunID() string { return c.activation.initial.ID }
 // deleted. A new child then replaces a child of the deleted run, and the run is blocked until that child has finished. ChildID is allowed
 // in steps.
 func (c *Context) ChildID(name string) string {
-	if restarts := c.activation.initial.Restarts; restarts > 0 {
-		return fmt.Sprintf("%s/%s~%d", c.RunID(), name, restarts)
+	return c.RunID() + "/" + name + c.activation.initial.childIDSuffix()
+}
+
+func (r *run) childIDSuffix() string {
+	if r.Restarts == 0 {
+		return ""
 	}
-	return c.RunID() + "/" + name
+	return fmt.Sprint("~", r.Restarts)
 }
 
 // SetLabel sets a label by which mongostore.Store.List finds the run. The label is stored when the run next
@@ -348,8 +352,8 @@ func missingResultBug[T any](cp *checkpoint) error {
 		return nil
 	}
 	return bugf("the checkpoint %s cannot be decoded into %v: no value is stored\n"+
-		"If you turned Do into Step, give the Step a new name, and keep the Do for these runs: if %s { ... }",
-		cp.Name, reflect.TypeFor[T](), hasCallExpression(runformat.StepCall(call.Name, 0)))
+		"If you turned Do into Step, give the Step a new name, and keep the Do for these runs: if c.HasCall(%q) { ... }",
+		cp.Name, reflect.TypeFor[T](), runformat.StepCall(call.Name, 0))
 }
 
 // callTable holds the state of the calls that have no checkpoint yet, such as a deadline or the number of failed attempts. Each

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strconv"
+	"strings"
 
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
@@ -66,16 +66,17 @@ func (a *activation) remedyForMissedCalls(d dryRun, missed []string) string {
 	case call.Kind == runformat.LimitKind:
 		return "Keep the step's old Ticket: begin the function with v := flow.Version(c, n), and use it if v < n."
 	case added == "":
-		return fmt.Sprintf("Keep the old code for the runs that have made this call: if %s { ... }", hasCallExpression(oldest))
+		return fmt.Sprintf("Keep the old code for the runs that have made this call: if %s { ... }", a.initial.hasCallExpression(oldest))
 	case call.Kind == runformat.SignalKind && addedCall.Kind == runformat.SignalKind:
 		// A run that kept only its old wait would never read a signal with the new name.
 		const format = "If you renamed the signal, read both names (docs/flow/signals.md#renaming-a-signal). " +
 			"Otherwise keep the old code for these runs: if %s && !%s { ... }"
-		return fmt.Sprintf(format, hasCallExpression(oldest), hasCallExpression(added))
+		return fmt.Sprintf(format, a.initial.hasCallExpression(oldest), a.initial.hasCallExpression(added))
 	}
-	// The call at which the replay stops need not be new to the code. After a removal or a move, it is merely the next one.
-	const format = "Keep the old code for these runs: if %s && !%s { ... } If you removed or moved the stored call, omit the second condition."
-	return fmt.Sprintf(format, hasCallExpression(oldest), hasCallExpression(added))
+	// The call at which the replay stops need not be new to the code. After a removal, a move or a renumbering, the old code makes it
+	// later, and the second condition would then become false.
+	const format = "Keep the old code for these runs: if %s && !%s { ... } If the old code also makes %q, omit the second condition."
+	return fmt.Sprintf(format, a.initial.hasCallExpression(oldest), a.initial.hasCallExpression(added), added)
 }
 
 // remedyForLostSource returns the remedy for a Select that lacks the source with the given name.
@@ -86,11 +87,14 @@ func remedyForLostSource(name string) string {
 	return "Keep that child among the sources until these runs have finished."
 }
 
-func hasCallExpression(name string) string {
-	if runformat.ParseCall(name).Kind == runformat.ChildStartKind { // the ID differs between runs
-		return `c.HasCall("start " + the child's ID)`
+// hasCallExpression returns the Go expression that tests for the named call. It uses ChildID where it can, so that it fits every run.
+func (r *run) hasCallExpression(name string) string {
+	child, isBelowRun := strings.CutPrefix(name, runformat.ChildStartKind.Call(r.ID+"/"))
+	child, hasSuffix := strings.CutSuffix(child, r.childIDSuffix())
+	if isBelowRun && hasSuffix {
+		return fmt.Sprintf(`c.HasCall("start " + c.ChildID(%q))`, child)
 	}
-	return "c.HasCall(" + strconv.Quote(name) + ")"
+	return fmt.Sprintf("c.HasCall(%q)", name)
 }
 
 // newCallBefore returns a call that a deploy seems to have added before missed, or "". That is a call which is new to the run, and at which

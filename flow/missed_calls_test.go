@@ -125,11 +125,60 @@ func TestErrorGuardsAnAddedChildByItsID(t *testing.T) {
 		s.startLater()
 		s.signal("shipped")
 
-		s.requireRemedy(`!c.HasCall("start " + the child's ID)`)
+		s.requireRemedy(`!c.HasCall("start c")`)
 
 		e = s.newEngine()
 		s.deployOn(e, oldOrNew("action a", "start c", rest, inOrder(s.child(e, "c", s.step("child")), rest)))
 		s.requireBothRunsFinish("child", "charge a", "charge a")
+	})
+}
+
+func TestErrorGuardsARenamedChildInEveryRun(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		deploy := func(name func(*flow.Context) string) {
+			e := s.newEngine()
+			child := registerProcedure(e, "child", s.step("child"))
+			s.deployOn(e, func(c *flow.Context) error {
+				_, err := flow.RunChild(c, child, c.ChildID(name(c)), 0)
+				return err
+			}, awaitParcel)
+		}
+		deploy(func(*flow.Context) string { return "old" })
+		start(s.fixture, s.w, "r", 0)
+		s.drain(s.e)
+		deploy(func(*flow.Context) string { return "new" })
+		s.startLater()
+		s.signal("shipped")
+
+		s.requireRemedy(`if c.HasCall("start " + c.ChildID("old")) && !c.HasCall("start " + c.ChildID("new")) { ... }`)
+
+		deploy(func(c *flow.Context) string {
+			if c.HasCall("start "+c.ChildID("old")) && !c.HasCall("start "+c.ChildID("new")) {
+				return "old"
+			}
+			return "new"
+		})
+		s.requireBothRunsFinish("child", "child")
+	})
+}
+
+func TestErrorOfARenumberedLoopAllowsForThat(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		countFrom := func(first int) call {
+			return inOrder(sleepFor(fmt.Sprint(first), time.Hour), sleepFor(fmt.Sprint(first+1), time.Hour), awaitParcel)
+		}
+		s.begin(countFrom(0))
+		s.deploy(countFrom(1))
+		s.startLater()
+		s.advance(time.Hour)
+
+		s.requireRemedy(`If the old code also makes "sleep 1", omit the second condition.`)
+
+		s.deploy(ifHasCall("sleep 0", countFrom(0), countFrom(1)))
+		s.signal("shipped")
+		s.advance(time.Minute)
+		s.advance(time.Hour)
+		s.requireBothRunsFinish()
 	})
 }
 
@@ -253,7 +302,7 @@ func TestErrorOfARemovedLastCallAllowsForThat(t *testing.T) {
 		s.clock.Advance(time.Hour)
 		s.signal("shipped")
 
-		s.requireRemedy(`if c.HasCall("sleep cool off") && !c.HasCall("step ship") { ... } If you removed or moved`)
+		s.requireRemedy(`if c.HasCall("sleep cool off") && !c.HasCall("step ship") { ... } If the old code also makes "step ship"`)
 
 		s.deploy(ifHasCall("sleep cool off", sleepFor("cool off", time.Hour)), rest)
 		s.requireBothRunsFinish("ship", "ship")

@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -277,6 +278,34 @@ func TestRunIsBlockedIfAStoredValueWouldLoseAMember(t *testing.T) {
 		s.deployBill(code[2])
 		s.advance(time.Minute)
 		require.Equal(t, []string{"{4200}"}, s.effects.all())
+	})
+}
+
+func TestErrorOfARenamedInputOfAnActionLeadsToItsFix(t *testing.T) {
+	type bothFields struct{ Cents, Amount int }
+	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
+		s.deployBill(billAsActionInput[centsBill])
+		s.deployBill(billAsActionInput[renamedBill])
+		s.signal("shipped")
+
+		s.requireRemedy("Keep a field with that JSON name", `if old, ok := action.StoredInput(c, "charge"); ok { in = old }`)
+
+		s.deployBill(func(s *rewindSaga, e *flow.Engine) {
+			charge := flow.RegisterAction(e, "charge", func(context.Context, bothFields) (int, error) { return 0, nil },
+				func(ctx context.Context, bill bothFields, _ int) error {
+					return s.serve(ctx, fmt.Sprint(cmp.Or(bill.Cents, bill.Amount)))
+				})
+			registerFuncAsW(e, func(c *flow.Context) (int, error) {
+				in, hasBegun := charge.StoredInput(c, "charge")
+				if !hasBegun {
+					in = bothFields{Amount: 4200}
+				}
+				_, err := charge.Do(c, "charge", in)
+				return 0, errors.Join(err, awaitParcel(c), errOrderRejected)
+			})
+		})
+		s.advance(time.Minute)
+		s.requireOutcome("FAILED", "4200")
 	})
 }
 
