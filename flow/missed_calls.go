@@ -58,6 +58,7 @@ func (a *activation) remedyForMissedCalls(d dryRun, missed []string) string {
 	state := a.initial.Calls[oldest]
 	call := runformat.ParseCall(oldest)
 	addedCall := runformat.ParseCall(added)
+	opening := "Keep"
 	switch {
 	case state.Select != "":
 		return remedyForLostSource(runformat.SignalKind.Call(state.Signal))
@@ -69,14 +70,12 @@ func (a *activation) remedyForMissedCalls(d dryRun, missed []string) string {
 		return fmt.Sprintf("Keep the old code for the runs that have made this call: if %s { ... }", a.initial.hasCallExpression(oldest))
 	case call.Kind == runformat.SignalKind && addedCall.Kind == runformat.SignalKind:
 		// A run that kept only its old wait would never read a signal with the new name.
-		const format = "If you renamed the signal, read both names (docs/flow/signals.md#renaming-a-signal). " +
-			"Otherwise keep the old code for these runs: if %s && !%s { ... }"
-		return fmt.Sprintf(format, a.initial.hasCallExpression(oldest), a.initial.hasCallExpression(added))
+		opening = "If you renamed the signal, read both names (docs/flow/signals.md#renaming-a-signal). Otherwise keep"
 	}
 	// The call at which the replay stops need not be new to the code. After a removal, a move or a renumbering, the old code makes it
 	// later, and the second condition would then become false.
-	const format = "Keep the old code for these runs: if %s && !%s { ... } If the old code also makes %q, omit the second condition."
-	return fmt.Sprintf(format, a.initial.hasCallExpression(oldest), a.initial.hasCallExpression(added), added)
+	const format = "%s the old code for these runs: if %s && !%s { ... } If the old code also makes %q, omit the second condition."
+	return fmt.Sprintf(format, opening, a.initial.hasCallExpression(oldest), a.initial.hasCallExpression(added), added)
 }
 
 // remedyForLostSource returns the remedy for a Select that lacks the source with the given name.

@@ -309,6 +309,23 @@ func TestErrorOfARemovedLastCallAllowsForThat(t *testing.T) {
 	})
 }
 
+func TestErrorOfARemovedWaitBeforeAnotherAllowsForThat(t *testing.T) {
+	rewindVariant(t, func(_ *testing.T, s *rewindSaga) {
+		rest := inOrder(awaitParcel, s.step("mail"))
+		s.begin(waitFor("review"), rest)
+		s.deploy(rest)
+		s.startLater()
+		s.signal("review")
+
+		s.requireRemedy(`If the old code also makes "signal shipped#1", omit the second condition.`)
+
+		s.deploy(ifHasCall("signal review#1", waitFor("review")), rest)
+		s.advance(time.Minute)
+		s.signal("shipped")
+		s.requireBothRunsFinish("mail", "mail")
+	})
+}
+
 func TestHasCallKeepsAnAddedReturnFromOlderRuns(t *testing.T) {
 	rewindVariant(t, func(t *testing.T, s *rewindSaga) {
 		rest := inOrder(s.charge("a"), awaitParcel)
