@@ -39,9 +39,11 @@ func testFlowRepairs(t *testing.T, f *flowFixture) {
 
 		_, err = f.Describe(ctx, child)
 		require.ErrorIs(t, err, mongostore.ErrNotFound)
-		stored, err := f.db.Collection("flow_checkpoints").CountDocuments(ctx, bson.M{"_id.run": bson.M{"$in": bson.A{id, child}}, "items": nil})
-		require.NoError(t, err)
-		require.EqualValues(t, 2, stored)
+		for runID, want := range map[string]int{id: 2 + 4, child: 0} { // the period that the rewind has ended keeps its four
+			stored, err := f.db.Collection("flow_checkpoints").CountDocuments(ctx, bson.M{"_id.run": runID, "items": nil})
+			require.NoError(t, err)
+			require.EqualValues(t, want, stored, runID)
+		}
 		_, err = f.Store().Resume(ctx, id)
 		require.NoError(t, err)
 		f.clock.RunUntilIdle(t, f.Engine)
