@@ -52,8 +52,7 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	}
 	var remedy string
 	if cp.Kind == runlog.KindAction { // the function no longer sets that field, so it would pass another input
-		const format = " At each call with that type, also pass the stored input: if old, ok := action.StoredInput(c, %q); ok { in = old }"
-		remedy = fmt.Sprintf(format, runformat.ParseCall(cp.Name).Name)
+		remedy = " At each call with that type, also pass the stored input: if old, ok := action.StoredInput(c, name); ok { in = old }"
 	}
 	err = lostMemberBug(a, cp.Data, v, subject, remedy)
 	if err != nil && cp.Kind == runlog.KindSignal { // cp.Read alone would not do, because it also has the fields that the payload lacked

@@ -288,7 +288,7 @@ func TestErrorOfARenamedInputOfAnActionLeadsToItsFix(t *testing.T) {
 		s.deployBill(billAsActionInput[renamedBill])
 		s.signal("shipped")
 
-		s.requireRemedy("Keep a field with that JSON name", `if old, ok := action.StoredInput(c, "charge"); ok { in = old }`)
+		s.requireRemedy("Keep a field with that JSON name", `if old, ok := action.StoredInput(c, name); ok { in = old }`)
 
 		s.deployBill(func(s *rewindSaga, e *flow.Engine) {
 			charge := flow.RegisterAction(e, "charge", func(context.Context, bothFields) (int, error) { return 0, nil },
