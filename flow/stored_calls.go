@@ -17,8 +17,8 @@ import (
 // "action pay" mean the same. Any other kind of name blocks the run.
 //
 // The result changes once the run makes the call, and each replay must take the same path. So use it only to choose between code that
-// begins with that call, and code that never makes it. If new code puts a call b before a call a, the runs that need the old code are those
-// with HasCall(a) && !HasCall(b). For a call in a branch, call HasCall in that branch.
+// begins with that call, and code that never makes it. If a deploy adds a new call b before a call a, the runs that need the old code are
+// those with HasCall(a) && !HasCall(b). For a call in a branch, call HasCall in that branch.
 //
 // HasCall stores nothing.
 func (c *Context) HasCall(name string) bool {
