@@ -234,6 +234,9 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	if err == nil {
 		pending, p.lockedExecutionIDs, err = s.selectClaimableExecutions(ctx, docs)
 	}
+	if len(pending) > 0 {
+		pending, err = s.parkPausedRuns(ctx, pending, &p)
+	}
 	p.isLastPage = p.foundCount < query.Limit && len(pending) <= c.maxLeases
 	p.moreExecutionsDue = !p.isLastPage || query.From > 0 || query.Skip > 0
 	pending = pending[:min(len(pending), c.maxLeases)]
@@ -297,6 +300,7 @@ type claimableExecution struct {
 	*Lease
 	allEntriesRead    bool // the query returned all pending entries, so the execution can be leased without a second read
 	hasMalformedEntry bool
+	dueAt             bson.RawValue
 }
 
 func (c claimableExecution) isDamaged() bool { return c.hasMalformedEntry }
@@ -341,7 +345,7 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 			simple := l.observed.HasCommitID && len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
 				(len(l.Timers) == 0 || l.observed.Timers != nil && !document.HasTimerMetadata(doc))
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
-			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0})
+			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0, doc.Lookup("due_at")})
 		}
 	}
 	if len(notDue) == 0 {

@@ -31,6 +31,7 @@ type flowState struct {
 
 	// These fields are set only in a store that holds the runs of a queue.
 	origin              queueOrigin
+	pauses              knownPauses
 	purgeHook           atomic.Pointer[hook.PurgeHook]
 	minClaimInterval    time.Duration // a relay's claims start at least this far apart
 	handlersEndWithAck  bool          // a handler does no more work after the commit that acks its event, so that commit may end the lease

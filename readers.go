@@ -58,14 +58,18 @@ func (s *Store) latestReaderOf(ctx context.Context, coll *mongo.Collection) (*mo
 
 // currentReader returns data that is neither stale nor undone by a later failover. Each read costs a majority write.
 func (s *Store) currentReader(ctx context.Context) (*mongo.Collection, error) {
+	return s.currentReaderOf(ctx, s.executions.Collection)
+}
+
+func (s *Store) currentReaderOf(ctx context.Context, coll *mongo.Collection) (*mongo.Collection, error) {
 	if s.hasFixedReadConcern(ctx) {
-		return s.executions.Collection, nil
+		return coll, nil
 	}
 	isStandalone, err := s.executions.MayReadUnjournaled(ctx)
 	if err != nil || isStandalone { // a standalone has no failovers, and rejects linearizable reads
-		return s.executions.Collection, err
+		return coll, err
 	}
-	return s.executions.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
+	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
 }
 
 // findAfterUnmatchedWrite reads an execution after a write to it has matched no document. It returns nil if the

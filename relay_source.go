@@ -63,7 +63,9 @@ func (r *Relay) scheduleClaimBelowBound(c *claimRequest, isDrain bool) {
 func (r relayLeaseSource) ClaimOne(ctx context.Context, id string, d runner.Demand) ([]*Lease, error) {
 	// A timed-out claim of this store may have left a lease on the execution. claimExecution would take it over once it has
 	// expired, and count a crash. ClaimLeases reads the document first, so it recognizes the token and releases that lease.
-	if r.store.claims.timedOutClaims.containsExecution(id) {
+	// It also parks a run of a paused workflow.
+	paused, _ := r.store.flow.pauses.latest()
+	if len(paused) > 0 || r.store.claims.timedOutClaims.containsExecution(id) {
 		leases, _, err := r.ClaimLeases(ctx, d)
 		return leases, err
 	}
@@ -151,5 +153,5 @@ func (r *Relay) deliversTimersDuringBackoff() bool {
 func (r *Relay) idRange() document.IDRange { return document.IDRange(r.cfg.IDRange) }
 
 func (r *Relay) servesDefinition(definition string) bool {
-	return len(r.cfg.Definitions) == 0 || slices.Contains(r.cfg.Definitions, definition)
+	return (len(r.cfg.Definitions) == 0 || slices.Contains(r.cfg.Definitions, definition)) && !r.store.flow.pauses.includes(definition)
 }

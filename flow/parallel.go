@@ -388,13 +388,18 @@ func (c *Context) yieldIfDue() {
 	}
 }
 
-// mayBeginStepOrChild reports whether the branch may begin an attempt or start a child now. If the run is paused, it parks the branch until
-// the channel changed is closed, and reports false. The caller must then check the run again. If the activation is ending, it stops the
-// branch.
+// mayBeginStepOrChild reports whether the branch may begin an attempt or start a child now. If the run or its workflow is paused, it parks
+// the branch until the channel changed is closed, and reports false. The caller must then check the run again. If the activation is
+// ending, it stops the branch.
 func (c *Context) mayBeginStepOrChild(changed <-chan struct{}) bool {
 	a := c.activation
 	if isClosed(a.branches.windingDown) {
 		c.yield()
+	}
+	isWorkflowPaused, err := a.isWorkflowPaused()
+	c.stopIf(err)
+	if isWorkflowPaused {
+		a.view.isPaused.Store(true) // a later refresh of the view ends this, and wakes the branch
 	}
 	if a.view.isPaused.Load() {
 		if !c.park(parkedInWait, changed, time.Time{}) {

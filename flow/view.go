@@ -23,7 +23,7 @@ import (
 // runView caches an activation's latest read of its run. Other callers and processes may change the stored run at any time.
 type runView struct {
 	activation *activation
-	isPaused   atomic.Bool
+	isPaused   atomic.Bool // the run or its workflow is paused
 
 	mu                       sync.Mutex // guards the fields below; held during a read or a commit, so that waiting branches reuse its result
 	run                      *run       // the newest known version; callers keep the pointer, so never change it in place
@@ -73,6 +73,9 @@ func (v *runView) refreshIf(isStale func() bool) (*run, error) {
 	state, err := retryTransientValue(a, func() (hook.RunState, error) { return a.leases.CheckRun(a.ctx, v.run) })
 	if err == nil && state.HasChanged {
 		err = v.reloadAfterCheckLocked(a.ctx, state.Version)
+	}
+	if err == nil && !state.IsPaused && v.isPaused.Load() {
+		state.IsPaused, err = a.isWorkflowPaused()
 	}
 	if err != nil {
 		return nil, err

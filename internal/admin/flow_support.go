@@ -18,7 +18,7 @@ import (
 func FlowSupportOf(store *mongostore.Store) FlowSupport { return hook.FlowSupport(store).(FlowSupport) }
 
 // FlowSupport is the part of a mongostore.Store that only package flow and its tools use. The methods are documented on their
-// implementations, in flow_support.go of package mongostore.
+// implementations, in flow_support.go and pause_definition*.go of package mongostore.
 type FlowSupport interface {
 	RunLeases
 	Queue(name string) (*mongostore.Store, error)
@@ -40,6 +40,12 @@ type FlowSupport interface {
 	ValidateLabels(field string, labels map[string]string) error
 	WrapSetupError(coll *mongox.DurableCollection, err error) error
 
+	// For the pauses of workflows.
+	PauseDefinition(ctx context.Context, name, reason string) (bool, error)
+	ResumeDefinition(ctx context.Context, name string) (bool, error)
+	RereadPausedDefinitions(ctx context.Context) ([]string, error)
+	DefinitionPauses(ctx context.Context) ([]document.DefinitionPause, error)
+
 	// For concurrency and rate limits.
 	Limits() (*mongostore.Store, error)
 	FindAsLoad(ctx context.Context, q document.Query, mustBeCurrent bool) ([]bson.Raw, error)
@@ -57,6 +63,7 @@ type RunLeases interface {
 	CheckRun(ctx context.Context, run mongostore.Execution) (hook.RunState, error)
 	DeleteIfUnchanged(ctx context.Context, run mongostore.Execution) (isDeleted bool, _ error)
 	WasBuried(event mongostore.OutboxEntry) bool
+	PausedDefinitions(ctx context.Context) ([]string, error)
 	CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error)
 	CommitWhilePaused(ctx context.Context, run mongostore.Execution, changes *mongostore.Changes) error
 	CommitUnderLease(ctx context.Context, run mongostore.Execution, token string, restartsAttemptCount bool) error

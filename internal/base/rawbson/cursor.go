@@ -3,6 +3,7 @@ package rawbson
 import (
 	"context"
 	"math"
+	"iter"
 	"slices"
 	"time"
 
@@ -27,10 +28,23 @@ func ReadAll(ctx context.Context, cur *mongo.Cursor) ([]bson.Raw, error) {
 	return docs, cur.Err()
 }
 
+// timeoutFunc limits the duration of one command.
+type timeoutFunc = func(context.Context) (context.Context, context.CancelFunc)
+
 // ReadAllWithTimeouts is like ReadAll, but gives each getMore command its own timeout.
-func ReadAllWithTimeouts(ctx context.Context, cur *mongo.Cursor, withTimeout func(context.Context) (context.Context, context.CancelFunc)) ([]bson.Raw, error) {
-	defer closeCursor(ctx, cur)
-	docs := make([]bson.Raw, 0, cur.RemainingBatchLength())
+func ReadAllWithTimeouts(ctx context.Context, cur *mongo.Cursor, withTimeout timeoutFunc) ([]bson.Raw, error) {
+	all := make([]bson.Raw, 0, cur.RemainingBatchLength())
+	for docs, err := range Batches(ctx, cur, withTimeout) {
+		if err != nil {
+			return all, err
+		}
+		all = append(all, docs...)
+	}
+	return all, nil
+}
+
+// Batches yields the documents of each reply of the server, and closes the cursor. Each getMore command has its own timeout.
+func Batches(ctx context.Context, cur *mongo.Cursor, withTimeout timeoutFunc) iter.Seq2[[]bson.Raw, error] {
 	next := func() bool {
 		if cur.RemainingBatchLength() > 0 || cur.ID() == 0 { // no command is needed
 			return cur.Next(ctx)
@@ -39,10 +53,23 @@ func ReadAllWithTimeouts(ctx context.Context, cur *mongo.Cursor, withTimeout fun
 		defer cancel()
 		return cur.Next(ctx)
 	}
-	for next() {
-		docs = append(docs, slices.Clone(cur.Current))
+	return func(yield func([]bson.Raw, error) bool) {
+		defer closeCursor(ctx, cur)
+		var docs []bson.Raw
+		for next() {
+			docs = append(docs, slices.Clone(cur.Current))
+			if cur.RemainingBatchLength() > 0 {
+				continue
+			}
+			if !yield(docs, nil) {
+				return
+			}
+			docs = nil
+		}
+		if cur.Err() != nil {
+			yield(nil, cur.Err())
+		}
 	}
-	return docs, cur.Err()
 }
 
 // FirstBatch returns the first non-empty batch of a cursor, and closes the cursor. truncated is true if the

@@ -55,7 +55,7 @@ func (r runState) mayPredateTicket(h holder) bool {
 }
 
 var runStateProjection = append(
-	projectionOf("version", "updated_at", "status", "paused_at", "dead_at", "run.failing.stuck_at",
+	projectionOf("version", "updated_at", "status", "definition_id", "paused_at", "dead_at", "run.failing.stuck_at",
 		"tickets.states", "tickets.own", "lease.token", "lease.until", "lease.revoked_until"),
 	bson.E{Key: "blocked", Value: rawbson.Op("$eq", bson.A{"$active_path", runformat.BlockedCall})})
 
@@ -66,6 +66,10 @@ const maxIDsPerRead = 5000
 // lose their slots. If mustBeCurrent is set, it asks for a read that a former primary, whose data may be stale, cannot answer.
 func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent bool) (map[string]runState, error) {
 	runs := make(map[string]runState, len(ids))
+	pausedWorkflows, err := s.runStore.PausedDefinitions(ctx)
+	if err != nil {
+		return nil, err
+	}
 	// Take the time before the read. If it were taken after a slow read, a lease that was renewed meanwhile would seem to have expired.
 	now := s.now()
 	for ids := range slices.Chunk(ids, maxIDsPerRead) {
@@ -75,7 +79,9 @@ func (s *Set) readRunStates(ctx context.Context, ids []string, mustBeCurrent boo
 			return nil, err
 		}
 		for _, doc := range docs {
-			runs[rawbson.String(doc.Lookup("_id"))] = parseRunState(doc, now)
+			r := parseRunState(doc, now)
+			r.isPaused = r.isPaused || slices.Contains(pausedWorkflows, rawbson.String(doc.Lookup("definition_id")))
+			runs[rawbson.String(doc.Lookup("_id"))] = r
 		}
 	}
 	return runs, nil

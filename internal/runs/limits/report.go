@@ -165,7 +165,11 @@ func (r *Report) listKeys(ctx context.Context, u *limitUsage, byKey map[string]U
 }
 
 func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[string]Use) error {
-	all := waiterFilter{limitName: r.Name}
+	paused, err := s.runStore.PausedDefinitions(ctx)
+	if err != nil {
+		return err
+	}
+	all := waiterFilter{limitName: r.Name, pausedWorkflows: paused}
 	for _, isOtherIndex := range []bool{false, true} {
 		docs, err := s.runStore.Find(ctx, all.query(MaxCountedRuns+1, isOtherIndex))
 		if err != nil {

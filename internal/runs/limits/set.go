@@ -66,6 +66,19 @@ func (s *Set) storeNudge(ctx context.Context, name string, released []holder) er
 	return err
 }
 
+// NudgeAll asks for a pass of each stored limit.
+func (s *Set) NudgeAll(ctx context.Context) error {
+	hasLimits, err := s.Exists(ctx)
+	if !hasLimits {
+		return err
+	}
+	stored, err := s.readLimitStatuses(ctx)
+	for name := range stored {
+		err = errors.Join(err, s.storeNudge(ctx, name, nil))
+	}
+	return err
+}
+
 // Store returns the store that holds the limits. Each limit is one execution, whose ID is the limit's name.
 func (s *Set) Store() *mongostore.Store { return s.limitStore }
 

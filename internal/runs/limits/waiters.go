@@ -35,6 +35,7 @@ type waiterFilter struct {
 	key, afterKey           *string
 	exceptKeys              []string // must be sorted, for a binary search
 	maxTicketID             string   // excludes a waiter whose oldest ticket has a greater ID
+	pausedWorkflows         []string // their runs would not use a slot
 }
 
 func (f waiterFilter) matches(w waiter) bool {
@@ -87,6 +88,14 @@ var notPausedOrDeadLettered = bson.D{
 	{Key: "paused_at", Value: rawbson.Op("$exists", false)}, {Key: "dead_at", Value: rawbson.Op("$exists", false)},
 }
 
+// ableToRun returns the conditions on a waiter's run.
+func (f waiterFilter) ableToRun() bson.D {
+	if len(f.pausedWorkflows) == 0 {
+		return notPausedOrDeadLettered
+	}
+	return append(rawbson.Op("definition_id", rawbson.Op("$nin", f.pausedWorkflows)), notPausedOrDeadLettered...)
+}
+
 var waiterProjection = projectionOf("version", "status",
 	"tickets.limit", "tickets.priority", "tickets.key", "tickets.first", "tickets.waiting", "tickets.count", "tickets.others")
 
@@ -99,7 +108,7 @@ func (f waiterFilter) query(n int, isOtherIndex bool) document.Query {
 		return f.otherTicketsQuery(n)
 	}
 	keys := indexes.OldestTickets.Keys
-	filter := append(f.toBSON(false), notPausedOrDeadLettered...)
+	filter := append(f.toBSON(false), f.ableToRun()...)
 	return document.Query{Filter: filter, Fields: waiterProjection, Sort: keys, Hint: keys, Limit: n}
 }
 
@@ -113,7 +122,7 @@ func (f waiterFilter) otherTicketsQuery(n int) document.Query {
 		// replace $ne with $exists: the planner could then choose, and cache, a plan that scans the whole index.
 		{Key: indexes.OtherTickets.PartialField, Value: rawbson.Op("$ne", nil)},
 	}
-	filter = append(filter, notPausedOrDeadLettered...)
+	filter = append(filter, f.ableToRun()...)
 	return document.Query{Filter: filter, Fields: waiterProjection, Hint: indexes.OtherTickets.Keys, Limit: n}
 }
 
