@@ -261,7 +261,10 @@ func TestCallsOtherThanStartSignalAndDescribeRejectTransaction(t *testing.T) {
 				requireInvalidField(t, calls[name](ctx, "run"), "ctx")
 			}
 			_, drainErr := e.Drain(ctx)
-			for _, err := range []error{drainErr, e.Run(ctx), e.Setup(ctx), e.Shard(ctx)} {
+			_, pauseErr := e.PauseWorkflow(ctx, "job", "")
+			_, resumeErr := e.ResumeWorkflow(ctx, "job")
+			_, listErr := e.PausedWorkflows(ctx)
+			for _, err := range []error{drainErr, pauseErr, resumeErr, listErr, e.Run(ctx), e.Setup(ctx), e.Shard(ctx)} {
 				requireInvalidField(t, err, "ctx")
 			}
 			return calls["Describe"](ctx, "run")

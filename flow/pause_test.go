@@ -99,7 +99,7 @@ func TestPauseWorkflow_IsIndependentOfTheRunsOwnPause(t *testing.T) {
 		change(p.Store().Pause, "kept")
 		change(p.Store().Pause, "freed")
 		change(p.Store().Resume, "freed")
-		require.NoError(t, p.Signal(f.ctx(), "kept", "note", 1))
+		require.NoError(t, p.Signal(f.ctx(), "kept", "note", 1, ""))
 		f.drain(p.Engine)
 		require.Empty(t, p.steps.all())
 
@@ -134,7 +134,7 @@ func TestPauseWorkflow_StopsARunBetweenItsSteps(t *testing.T) {
 		f.resumeWorkflow(operator, "ship")
 		f.drain(worker)
 		assert.Equal(t, []string{"first", "second"}, steps.all())
-		f.requireStatus(worker, "run", flow.StatusDone)
+		f.requireStatus(worker, "run", "DONE")
 	})
 }
 
@@ -157,7 +157,7 @@ func TestPauseWorkflow_HoldsRetriesTimersAndSignals(t *testing.T) {
 		start(f, w, "run", 0)
 		f.drain(e)
 		f.pauseWorkflow(e, "ship")
-		require.NoError(t, e.Signal(f.ctx(), "run", "picked up", 1))
+		require.NoError(t, e.Signal(f.ctx(), "run", "picked up", 1, ""))
 		for range 3 {
 			f.clock.Advance(20 * time.Minute)
 			f.drain(e)
@@ -167,7 +167,7 @@ func TestPauseWorkflow_HoldsRetriesTimersAndSignals(t *testing.T) {
 		f.resumeWorkflow(e, "ship")
 		f.drain(e)
 		assert.Equal(t, 2, attempts)
-		f.requireStatus(e, "run", flow.StatusDone)
+		f.requireStatus(e, "run", "DONE")
 	})
 }
 

@@ -22,6 +22,8 @@ type Commands struct {
 	// IncludeNotifier also records commands on the notifier's bell collection. They are omitted by default,
 	// because they run in the background and would distort the counts.
 	IncludeNotifier bool
+	// IncludePauseChecks also records the commands for which proxy.IsPauseCheck is true.
+	IncludePauseChecks bool
 
 	mu       sync.Mutex
 	list     []Command
@@ -48,7 +50,7 @@ func (c *Commands) Monitor() *event.CommandMonitor {
 		if proxy.IsHousekeeping(e.CommandName) && e.CommandName != "ping" { // only the application sends pings
 			return
 		}
-		if proxy.IsNotifierCommand(e.Command) && !c.IncludeNotifier {
+		if proxy.IsNotifierCommand(e.Command) && !c.IncludeNotifier || proxy.IsPauseCheck(e.Command) && !c.IncludePauseChecks {
 			return
 		}
 		left := NoDeadline

@@ -16,6 +16,15 @@ func IsNotifierCommand(command bson.Raw) bool {
 	return strings.HasSuffix(collection, "bell")
 }
 
+// IsPauseCheck reports whether command is the read by which a busy engine learns of paused workflows. It is sent once per second of real
+// time, so its place among the other commands depends on the machine's speed.
+func IsPauseCheck(command bson.Raw) bool {
+	id, _ := command.Lookup("filter", "_id").StringValueOK()
+	concern, _ := command.Lookup("readConcern", "level").StringValueOK()
+	collection, _ := command.Lookup("find").StringValueOK()
+	return id == "pauses" && concern == "local" && strings.HasSuffix(collection, "counters")
+}
+
 // IsHousekeeping reports whether the driver sends the named command on its own, for handshakes, monitoring or
 // shutdown.
 func IsHousekeeping(name string) bool {

@@ -18,7 +18,7 @@ type Message struct {
 }
 
 func (m *Message) isBackground() bool {
-	return IsHousekeeping(m.Command) || IsNotifierCommand(m.Request)
+	return IsHousekeeping(m.Command) || IsNotifierCommand(m.Request) || IsPauseCheck(m.Request)
 }
 
 // Hook chooses the action for a message. It runs on the connection's goroutine, so it is called concurrently
