@@ -36,8 +36,7 @@ func (f flowSupport) PauseDefinition(ctx context.Context, name, reason string) (
 	return isOurs, wrapDriverError("pause the workflow", "", err)
 }
 
-// ResumeDefinition ends a pause, and reports whether there was one. It unparks the runs even if there was none, because a backup that is
-// not a snapshot can have parked runs without their pause.
+// ResumeDefinition ends a pause, and reports whether there was one.
 func (f flowSupport) ResumeDefinition(ctx context.Context, name string) (bool, error) {
 	now, err := f.validatedNowSeconds()
 	if err != nil {
@@ -50,18 +49,14 @@ func (f flowSupport) ResumeDefinition(ctx context.Context, name string) (bool, e
 func (s *Store) resumeDefinition(ctx context.Context, name string, now float64) (bool, error) {
 	filter, update := document.MarkPauseAsEnding(name)
 	stored, err := s.updatePauses(ctx, filter, update, false)
-	if err != nil {
-		return false, err
-	}
 	i := slices.IndexFunc(stored, func(p document.DefinitionPause) bool { return p.Name == name })
-	if i >= 0 {
-		err = s.sweepRuns(ctx, document.Fence(name, now))
-	}
-	if err == nil {
-		err = s.sweepRuns(ctx, document.Unpark(name, now))
-	}
-	if err != nil || i < 0 {
+	if i < 0 {
 		return false, err
+	}
+	for _, sweep := range []document.RunSweep{document.Fence(name, now), document.Unpark(name, now)} {
+		if err := s.sweepRuns(ctx, sweep); err != nil {
+			return false, err
+		}
 	}
 	_, err = s.updatePauses(ctx, document.ByID(document.PausesID), document.RemovePause(stored[i].ID), false)
 	return err == nil, err

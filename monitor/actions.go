@@ -54,6 +54,11 @@ var formActions = map[string]formAction{
 	"discard signals":  {(*monitor).requireRunsReady, (*monitor).discardSignals, (*monitor).describeDiscardSignals},
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
 
+	"pause workflow":  {(*monitor).requireRunsReady, pauseKind((*monitor).workflowPauses), nil},
+	"resume workflow": {(*monitor).requireRunsReady, resumeKind((*monitor).workflowPauses), nil},
+	"pause handler":   {(*monitor).requireOutboxStoreReady, pauseKind((*monitor).handlerPauses), nil},
+	"resume handler":  {(*monitor).requireOutboxStoreReady, resumeKind((*monitor).handlerPauses), nil},
+
 	"override quota":  {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 	"remove override": {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 }

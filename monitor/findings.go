@@ -18,6 +18,7 @@ const (
 	urgencyLimit
 
 	urgencyUnchecked // a note: a check was skipped or cut short, so the page may miss problems
+	urgencyPaused    // a note: a workflow or a handler is paused
 	urgencyRetrying  // a note: runs are retrying, but do not count as failing yet
 	urgencyNote
 )
@@ -77,6 +78,8 @@ func (l findingList) quietHeadline(retrying int) string {
 	switch {
 	case l.IsIncomplete():
 		return "Not everything could be checked"
+	case len(l.between(urgencyPaused, urgencyPaused)) > 0:
+		return "Some work is paused"
 	case retrying == 1:
 		return "1 run is retrying, but is not stuck yet"
 	case retrying > 0:

@@ -94,6 +94,7 @@ var pageRoutes = map[string]pageRoute{
 	"execution":  {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadExecution},
 	"paused":     {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadPaused},
 	"finished":   {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadFinished},
+	"pauses":     {"overview", (*monitor).requireAnyStoreConfigured, (*monitor).loadPauses},
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},

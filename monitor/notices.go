@@ -93,6 +93,9 @@ func (m *monitor) noticeFor(done string) notice {
 	if n, ok := runNotices[done]; ok && m.runs != nil {
 		return n
 	}
+	if n, ok := pauseNotices[done]; ok {
+		return n
+	}
 	if done == lostSlotsSummary && m.runs != nil {
 		command := m.suggestCommand("limits repair", "NAME")
 		return notice{"The run was repaired, but its limits may no longer count its slots. Run " + command + " for each of them.", true}

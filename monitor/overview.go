@@ -190,7 +190,9 @@ func (m *monitor) readOutboxFindings(r *pageRequest, data *overviewPage) {
 	if err := m.readOutboxSummary(r, data); err != nil {
 		data.OutboxError = toPageError(err)
 		data.Findings.addUnreadable("The outbox", "", err)
+		return
 	}
+	data.Findings.addPauses(r, m.handlerPauses())
 }
 
 func (m *monitor) readOutboxSummary(r *pageRequest, data *overviewPage) (err error) {

@@ -19,6 +19,9 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 		data.FailuresUnknown = true
 		data.Findings.addUnreadable("The failing runs", pageURL("stuck"), err)
 	}
+	if m.runs.err == nil {
+		data.Findings.addPauses(r, m.workflowPauses())
+	}
 	if err := m.readScheduleFindings(r, &data.Findings); err != nil {
 		data.Findings.addUnreadable("The schedules", pageURL("schedules"), err)
 	}

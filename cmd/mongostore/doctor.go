@@ -49,11 +49,13 @@ var doctorChecks = []struct {
 	{"seq-block", once, routerOnly(ofExecutions(checkSeqBlock))},
 	{"process-clocks", perQueue, checkClockSkewBetweenProcesses},
 	{"work", perQueue, ofExecutions(checkExecutionBacklog)},
+	{"pauses", perQueue, checkPausedWorkflows},
 	{"schedules", perQueue, checkSchedules},
 	{"limits", perQueue, checkLimits},
 	{"forgotten", perQueue, ofExecutions(checkEntriesInvisibleToRelays)},
 	{"outbox-setup", once, ofOutbox(checkOutboxSetup)},
 	{"outbox-work", once, ofOutbox(checkOutboxBacklog)},
+	{"outbox-pauses", once, ofOutbox(checkPausedHandlers)},
 	{"queues", once, noteUncheckedQueues},
 }
 

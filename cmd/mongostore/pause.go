@@ -14,19 +14,28 @@ import (
 
 var pauseCmd = subcommand{
 	name:         "pause",
-	argsSynopsis: "ID...",
-	minArgs:      1,
+	argsSynopsis: "[ID...]",
 	maxArgs:      -1,
 	defineFlags:  pauseCommand,
 	changesData:  true,
-	summary:      "stop delivering the entries of executions until they are resumed",
-	help:         executionOrEntryHelp + "  Commits still succeed, and a running handler finishes.\n",
+	pausesKinds:  true,
+	summary:      "pause executions, a whole workflow or an outbox handler",
+	help: executionOrEntryHelp + `  Commits still succeed, and a running handler finishes.
+  Example: mongostore pause -definition ship -reason 'carrier is down'
+`,
 }
 
-func pauseCommand(*flag.FlagSet) commandFunc {
+func pauseCommand(flags *flag.FlagSet) commandFunc {
+	kind := defineKindFlags(flags, "pause")
+	reason := flags.String("reason", "", "with -definition or -handler, show `TEXT` as the reason")
 	return func(ctx context.Context, a *app, ids []string) error {
-		if a.useOutbox {
-			return usageErrorf("pause cannot be used with -outbox, because deliveries have no pause; to set one aside, use `mongostore bury -outbox`")
+		switch isKind, err := kind.validate(a); {
+		case err != nil:
+			return err
+		case isKind:
+			return kind.pause(ctx, a, *reason)
+		case *reason != "":
+			return usageErrorf("-reason requires -definition or -handler")
 		}
 		return a.changeExecutions(ctx, ids, "be paused until `"+a.queueCommand("resume")+"`", (*executionBackend).planPause)
 	}
@@ -47,22 +56,26 @@ func (x *executionBackend) planPause(in *mongostore.Inspection) (itemChange, err
 
 var resumeCmd = subcommand{
 	name:         "resume",
-	argsSynopsis: "ID...",
-	minArgs:      1,
+	argsSynopsis: "[ID...]",
 	maxArgs:      -1,
 	defineFlags:  resumeCommand,
 	changesData:  true,
-	summary:      "end the pause of executions, or continue workflow runs",
+	pausesKinds:  true,
+	summary:      "end a pause, or continue workflow runs",
 	help: `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
   or ended with a failed step or child and no open action.
   IDs that only runs have imply -flow.
 `,
 }
 
-func resumeCommand(*flag.FlagSet) commandFunc {
+func resumeCommand(flags *flag.FlagSet) commandFunc {
+	kind := defineKindFlags(flags, "end the pause of")
 	return func(ctx context.Context, a *app, ids []string) error {
-		if a.useOutbox {
-			return usageErrorf("resume cannot be used with -outbox, because deliveries have no pause; use `mongostore retry -outbox` or `mongostore requeue -outbox`")
+		switch isKind, err := kind.validate(a); {
+		case err != nil:
+			return err
+		case isKind:
+			return kind.resume(ctx, a)
 		}
 		if err := a.selectQueueIfOnlyRuns(ctx, ids); err != nil {
 			return err

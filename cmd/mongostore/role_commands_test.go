@@ -81,7 +81,7 @@ func stageDeliveries(t *testing.T, s *roleFixture) (reads, changes []string) {
 	s.ageHandlerRecords(t)
 	return withFlag("-outbox", "stats", "stats -running", "stuck", "show mailer:failing", "show failing", "list", "dead", "dead -causes"),
 		withFlag("-outbox", "requeue mailer:dead", "discard mailer:discarded", "retry mailer:failing", "bury mailer:failing", "interrupt mailer:hung",
-			"purge -older 0s", "purge -dead -older 0s", "retire fax")
+			"purge -older 0s", "purge -dead -older 0s", "pause -handler fax", "resume -handler fax", "retire fax")
 }
 
 func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
@@ -100,7 +100,8 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 			"stream -follow fail", "list", "dead"),
 		append([]string{"schedules restart sync", "start order new"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
 			"discard-signals waiting approval", "terminate terminated", "terminate deleted", "delete deleted",
-			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")...)
+			"resume fail", "retry retry", "pause waiting", "resume waiting", "pause -definition order", "resume -definition order",
+			"purge -older 0s")...)
 }
 
 func withFlag(flag string, lines ...string) []string {

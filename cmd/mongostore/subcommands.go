@@ -68,6 +68,7 @@ type subcommand struct {
 	impliesFlow   bool // it works only on workflow runs, or their limits or schedules
 	needsNoServer bool // it never connects
 
+	pausesKinds           bool // its -definition implies -flow, and its -handler implies -outbox
 	opensBothStores       bool // it uses both -prefix and -outbox-prefix, so neither causes a warning
 	triesQueuesIfNotFound bool // if its store or ID does not exist, it is repeated on each queue to suggest -flow or -queue
 	triesQueuesIfEmpty    bool // likewise if its listing is empty
