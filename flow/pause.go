@@ -9,7 +9,6 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/runs/runquery"
 )
 
 // Pause describes a workflow that PauseWorkflow has paused.
@@ -23,7 +22,7 @@ type Pause struct {
 
 // PauseWorkflow stops all runs of a workflow until ResumeWorkflow, also those that are started later. Within about a second, no engine
 // begins a further step, undo or child of those runs. Running steps finish, and no attempt is used. Start and Signal still succeed, and
-// deadlines still pass. The pause is independent of the pause of one run.
+// deadlines still pass. The pause is independent of the pause of one run. See docs/flow-reference.md#pausing-a-workflow.
 //
 // The reason is shown to operators, and may be empty. If the workflow is paused already, PauseWorkflow changes nothing and reports false.
 //
@@ -41,16 +40,17 @@ func (e *Engine) PauseWorkflow(ctx context.Context, workflow, reason string) (bo
 	return admin.FlowSupportOf(e.runs).PauseDefinition(ctx, workflow, reason)
 }
 
-// checkWorkflowExists keeps an operator from pausing a misspelt name, and believing that the work has stopped.
+// checkWorkflowExists keeps an operator from pausing a misspelt name, and believing that the work has stopped. A schedule is
+// no workflow, although its own run has its name as the definition.
 func (e *Engine) checkWorkflowExists(ctx context.Context, workflow string) error {
 	e.mu.Lock()
-	isRegistered := e.workflowsByName[workflow] != nil
+	isRegistered := e.workflowsByName[workflow] != nil && !slices.ContainsFunc(e.schedules, func(s *schedule) bool { return s.id == workflow })
 	e.mu.Unlock()
 	if isRegistered {
 		return nil
 	}
-	count, err := e.queries.Count(ctx, workflow, runquery.Statuses, 1)
-	if err == nil && count == 0 {
+	stored, err := e.queries.Workflows(ctx)
+	if err == nil && !slices.Contains(stored, workflow) {
 		return fmt.Errorf("flow: the queue has no run of a workflow %q: %w", workflow, mongostore.ErrNotFound)
 	}
 	return err
