@@ -47,8 +47,10 @@ func TestPauseWorkflow_BacklogCostsOtherWorkNothing(t *testing.T) {
 	mongotest.SkipIfShort(t, "stores many runs")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		const backlog = 3000
+		f.client, f.db = f.server.Database(t)
 		e, rec := engineWithRecorder(f, flow.Options{})
 		rec.IncludePauseChecks = true
+		require.NoError(t, e.Setup(f.ctx()))
 		p := newPausable(e, new(stepJournal))
 		web := newPausable(f.engine(flow.Options{}), p.steps)
 		start(f, web.ship, "ship", 0)
@@ -76,6 +78,33 @@ func TestPauseWorkflow_BacklogCostsOtherWorkNothing(t *testing.T) {
 		stats, err := e.Store().Stats(f.ctx())
 		require.NoError(t, err)
 		assert.EqualValues(t, backlog+2, stats.Due)
+	})
+}
+
+func TestPauseWorkflow_PassesOfALimitSkipTheBacklog(t *testing.T) {
+	mongotest.SkipIfShort(t, "stores many runs")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		f.client, f.db = f.server.Database(t)
+		e, rec := engineWithRecorder(f, flow.Options{Limits: map[string]flow.Limit{"calls": {Total: flow.Quota{Concurrency: 1}}}})
+		require.NoError(t, e.Setup(f.ctx()))
+		p := newPausable(e, new(stepJournal))
+		startLimited := func(w *flow.Workflow[int, int], id string) {
+			_, err := w.Start(f.ctx(), id, 0, flow.StartOptions{Ticket: flow.Ticket{Limit: "calls"}})
+			require.NoError(t, err)
+		}
+		f.pauseWorkflow(e, "ship")
+		startLimited(p.ship, "ship")
+		copyRun(f, "ship", 1000)
+		f.clock.Advance(time.Minute)
+		startLimited(p.mail, "mail-1")
+		f.drain(e)
+
+		rec.Reset()
+		startLimited(p.mail, "mail-2")
+		f.drain(e)
+
+		require.Equal(t, []string{"mail-1", "mail-2"}, p.steps.all())
+		assert.LessOrEqual(t, examinedByReads(f, rec), int64(5))
 	})
 }
 

@@ -30,7 +30,7 @@ type ticketChooser struct {
 	limit                  *limitState
 	usage                  *limitUsage
 	now                    time.Time
-	pausedWorkflows        []string
+	paused                 pausedWaiters
 	needsOtherTicketsIndex bool            // some tickets of this limit are in indexes.OtherTickets
 	ticketHasSlot          map[string]bool // by ticket ID, for both existing and new holders
 	admissionsInFlight     int             // tickets that earlier passes are still admitting; the indexes may still list them
@@ -255,7 +255,7 @@ func (c *ticketChooser) readWaiters(ctx context.Context, f waiterFilter, n int) 
 }
 
 func (c *ticketChooser) readWaitersFromIndex(ctx context.Context, f waiterFilter, n int, isOtherIndex bool) (waiterPage, error) {
-	f.pausedWorkflows = c.pausedWorkflows
+	f.paused = c.paused
 	docs, err := c.runStore.Find(ctx, f.query(n, isOtherIndex))
 	if err != nil {
 		return waiterPage{}, err

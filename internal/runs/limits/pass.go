@@ -193,7 +193,7 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 	c.usage.records = p.records
 	stillFull, err := c.usage.addRecordsBeforeChoice(ctx, p.wereFull)
 	if err == nil {
-		c.pausedWorkflows, err = p.readPausedWorkflows(ctx)
+		c.paused, err = p.findPausedWaiters(ctx)
 	}
 	if err == nil {
 		err = c.chooseTickets(ctx)
@@ -214,15 +214,6 @@ func (p *admissionPass) chooseNewHolders(ctx context.Context, c *ticketChooser) 
 	p.needsImmediateRepeat = err != nil
 	p.reachedMaxAdmissions = len(c.newHolders)+c.admissionsInFlight >= maxAdmissionsPerPass
 	return nil
-}
-
-// readPausedWorkflows confirms a known pause, or the pass that a resume has asked for could skip the resumed runs.
-func (p *admissionPass) readPausedWorkflows(ctx context.Context) ([]string, error) {
-	paused, err := p.limits.runStore.PausedDefinitions(ctx)
-	if err != nil || len(paused) == 0 {
-		return nil, err
-	}
-	return p.limits.runStore.RereadPausedDefinitions(ctx)
 }
 
 // commitLimit stores the limit and its timer, unless both are unchanged.

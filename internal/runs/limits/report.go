@@ -169,7 +169,7 @@ func (s *Set) countWaitingTickets(ctx context.Context, r *Report, byKey map[stri
 	if err != nil {
 		return err
 	}
-	all := waiterFilter{limitName: r.Name, pausedWorkflows: paused}
+	all := waiterFilter{limitName: r.Name, paused: pausedWaiters{workflows: paused}}
 	for _, isOtherIndex := range []bool{false, true} {
 		docs, err := s.runStore.Find(ctx, all.query(MaxCountedRuns+1, isOtherIndex))
 		if err != nil {

@@ -31,6 +31,7 @@ type Server struct {
 	pollEvery      time.Duration
 	relay          *mongostore.Relay
 	fullKeys       sync.Map // limit name -> the fullKeys of this Server's latest pass
+	pausedByLimit  sync.Map // limit name -> pausedWaiters
 
 	hasMarkedQueueAsLimited bool
 	limitsWithStoredQuotas  map[string]bool   // the names of the limits whose declared quotas this Server has stored

@@ -35,7 +35,7 @@ type waiterFilter struct {
 	key, afterKey           *string
 	exceptKeys              []string // must be sorted, for a binary search
 	maxTicketID             string   // excludes a waiter whose oldest ticket has a greater ID
-	pausedWorkflows         []string // their runs would not use a slot
+	paused                  pausedWaiters
 }
 
 func (f waiterFilter) matches(w waiter) bool {
@@ -77,8 +77,15 @@ func (f waiterFilter) toBSON(isOtherIndex bool) bson.D {
 	case keys != nil:
 		add("key", keys)
 	}
+	var first bson.D
 	if f.maxTicketID != "" {
-		add("first", rawbson.Op("$lte", f.maxTicketID))
+		first = rawbson.Op("$lte", f.maxTicketID)
+	}
+	if f.paused.minTicketID != "" && !isOtherIndex {
+		first = append(first, bson.E{Key: "$gte", Value: f.paused.minTicketID})
+	}
+	if first != nil {
+		add("first", first)
 	}
 	return filter
 }
@@ -90,10 +97,10 @@ var notPausedOrDeadLettered = bson.D{
 
 // ableToRun returns the conditions on a waiter's run.
 func (f waiterFilter) ableToRun() bson.D {
-	if len(f.pausedWorkflows) == 0 {
+	if len(f.paused.workflows) == 0 {
 		return notPausedOrDeadLettered
 	}
-	return append(rawbson.Op("definition_id", rawbson.Op("$nin", f.pausedWorkflows)), notPausedOrDeadLettered...)
+	return append(rawbson.Op("definition_id", rawbson.Op("$nin", f.paused.workflows)), notPausedOrDeadLettered...)
 }
 
 var waiterProjection = projectionOf("version", "status",
