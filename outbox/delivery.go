@@ -47,6 +47,8 @@ type Delivery struct {
 	// for SubscribeOptions.StuckAfter, and always zero for a transactional handler. Only methods that list
 	// deliveries, such as Store.List and Store.Stuck, set it.
 	RunningSince time.Time
+	// FinishedAt is when the delivery was completed, dead-lettered or discarded, by Config.Clock. It is zero until then, and after Requeue.
+	FinishedAt time.Time
 
 	ref                     deliveryRef // set by Claim, so that later calls need not search the shards
 	claimedFromExpiredLease bool        // claimed after another worker's lease expired
@@ -170,6 +172,7 @@ func (d storedDelivery) toDelivery() *Delivery {
 func (s *Store) decodeDeliveryForListing(doc bson.Raw) *Delivery {
 	d := decodeDelivery(doc).toDelivery()
 	d.RunningSince = longRunningAttemptStart(doc, s.now())
+	d.FinishedAt = asTime(doc.Lookup("finished_at"))
 	return d
 }
 
