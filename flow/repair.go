@@ -172,7 +172,7 @@ func (p *repair) planResolve() error {
 	p.noteIf(state.MustResolve, "The step has succeeded before. Supply an error only if its effect does not stand, as after a refund by hand.")
 	p.noteIf(state.Role == runformat.UndoRole, "The action then counts as undone, so undo it by hand first.")
 	p.noteIf(state.Role == runformat.ActionRole, "The action's undo gets its result. An error means no effect, so nothing is undone.")
-	p.noteIf(state.Role != runformat.UndoRole, runquery.UncheckedJSONWarning+" Without JSON or an error, the step returns its zero value.")
+	p.noteIf(state.Role != runformat.UndoRole, runquery.UncheckedJSONWarning+" With null, the step returns its zero value.")
 	return nil
 }
 

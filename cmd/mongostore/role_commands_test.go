@@ -37,8 +37,9 @@ func testEveryCommand(t *testing.T, s *roleFixture) {
 		}
 	}
 	requireRun("pause -flow waiting -yes", exitOK)
-	for _, name := range []string{"rewind", "resolve"} {
-		user.requireShell(t, name+" waiting 'step charge' -yes", exitOK, "1 of 1 run")
+	for _, line := range []string{"rewind waiting 'step charge'", "resolve waiting 'step charge' null"} {
+		user.requireShell(t, line+" -yes", exitOK, "1 of 1 run")
+		name, _, _ := strings.Cut(line, " ")
 		covered[name] = true
 	}
 	requireRun("show waiting", exitNotFound, "use -flow")

@@ -48,6 +48,7 @@ var intendedChanges = map[string][]string{
 		"purge -json -yes -older 30d: purge, found 1, done 1", "repair -json -yes -all: repair, found 4, done 1",
 	},
 	"sagas-command.txt": {
+		"resolve -json -yes missing step${SPACE}tax: exit code 3", // a step now needs a result or an error
 		"list -json -unreached-payments: exit code 0",
 		"list -json -unreached-payments: rows [unreached]",
 		"show -flow: field .unreached_payments[] string",
