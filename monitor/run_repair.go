@@ -66,6 +66,9 @@ func (m *monitor) performRunRepair(r *pageRequest, selected []string) (string, e
 		args.Result = json.RawMessage(result)
 	}
 	args.Failure = runquery.NewFailure(admin.TrimInvisible(r.form.Get("failure")), flow.Code(admin.TrimInvisible(r.form.Get("code"))))
+	if args.LacksOutcome() {
+		return "", invalidFormError("Enter a result or an error. If the step returns nothing, enter null as the result.")
+	}
 	// A repair takes several writes, which a closed tab or a proxy's timeout must not cut short. Each write has a timeout of its own.
 	ctx := context.WithoutCancel(r.ctx)
 	if err := runquery.ControlOf(m.runs.engine).Repair(ctx, args, token); err != nil {

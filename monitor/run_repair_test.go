@@ -146,14 +146,16 @@ func TestResolveTakesAResultOrAnError(t *testing.T) {
 		require.Contains(t, html.UnescapeString(page.Body), runquery.UncheckedJSONWarning)
 		for text, changes := range map[string]url.Values{
 			"Invalid JSON": {"result": {"bank"}}, ">&lt;typed</textarea>": {"result": {"<typed"}},
-			"together with a result": {"result": {"1"}, "failure": {"no"}}, "must name a step": {"call": {"step other"}},
+			"together with a result": {"result": {"1"}, "failure": {"no"}}, "must name a step": {"call": {"step other"}, "result": {"1"}},
 			"from the preview": {"token": nil}, "of one run": {"entry": {field, field}},
+			"Enter a result or an error": nil, "enter null": {"result": {" \r\n"}, "failure": {" "}, "code": {"\u200b"}},
 		} {
 			requireErrorPage(t, post(t, pages, runURL(field), withFields(form, changes)), http.StatusBadRequest, text)
 		}
 		require.Empty(t, runs.Describe(t, field).Checkpoints)
 		confirmRepair(t, pages, withFields(form, url.Values{field: {`"bank"`}}))
-		requireErrorPage(t, post(t, pages, runURL(field), form), http.StatusConflict, "already has an outcome")
+		another := withFields(form, url.Values{"result": {"null"}})
+		requireErrorPage(t, post(t, pages, runURL(field), another), http.StatusConflict, "already has an outcome")
 		require.Empty(t, offeredRepairs(t, pages, field)["Resolve"])
 		require.NotContains(t, requireTexts(t, pages, field, "Ready to run"), "next attempt")
 		pressButton(t, pages, field, "resume")

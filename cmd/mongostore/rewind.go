@@ -43,7 +43,7 @@ var resolveCmd = subcommand{
 	impliesFlow:   true,
 	summary:       "store the outcome of a paused run's pending step or undo",
 	extraArgsHint: "quote the call's name, such as 'step tax', and the JSON",
-	help: `  JSON is the result, by default the zero value. A negative number needs --:
+	help: `  JSON is the result, or null if the step has none. A negative number needs --:
     mongostore resolve -yes sub/7 'step tax' -- -190
 ` + stdinJSONHelp,
 }
@@ -69,6 +69,9 @@ func resolveCommand(flags *flag.FlagSet) commandFunc {
 			if repair.Result, err = a.parseOptionalJSON(ctx, args[2:]); err != nil {
 				return err
 			}
+		}
+		if repair.LacksOutcome() {
+			return usageErrorf("pass the step's result as JSON, or -error or -code; if the step returns nothing, pass null")
 		}
 		return a.repairRun(ctx, repair, "record that "+shellQuoteID(repair.Call)+" has "+outcome)
 	}

@@ -76,6 +76,7 @@ func TestResolveStoresAnError(t *testing.T) {
 	for _, outcome := range []string{"null -error no", "-error ''", "''"} {
 		s.requireShell(t, "resolve retry 'step charge' -yes "+outcome, exitUsage)
 	}
+	s.requireShell(t, "resolve retry 'step charge' -yes", exitUsage, "if the step returns nothing, pass null")
 	s.requireShell(t, "resolve retry 'step charge' -yes -error disputed", exitOK, "has failed")
 	s.requireRun(t, "resume retry -yes", exitOK)
 	s.drain(t)
