@@ -1,7 +1,9 @@
 package monitor_test
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,6 +35,7 @@ var maxDocumentsByPage = map[string]int64{
 	"page=executions&label=owner%3Dbob,size%3D1&status=RUNNING": 7000, "page=executions&until=2020-01-01": 200,
 	"page=executions&status=WAITING&preview=cancel": 22_000, "page=executions&label=owner%3Dbob&preview=resume": 22_000,
 	"page=execution&id=invoice-7": 8000, "page=execution&id=chat-1": 200, "page=execution&id=chat-1&view=stream": 200,
+	"queue=imports&page=stuck": 6000, "queue=imports&page=dead": 2000, // these count the lists of the large queue too
 }
 
 // MONGOSTORE_TEST_STORED sets the number of runs.
@@ -58,9 +61,10 @@ func TestQueuePageQueriesAreBounded(t *testing.T) {
 	require.Equal(t, 200, monitortest.Get(t, pages, "/").Code) // the first request also checks the indexes
 	for query, maxDocuments := range maxDocumentsByPage {
 		address := map[string]string{"page=all": "/?", "page=search&id=nothing": "/?", "page=limits": "/?queue=imports&"}[query]
-		if address == "" {
+		if address == "" && !strings.HasPrefix(query, "queue=") {
 			address = "/?queue=-&"
 		}
+		address = cmp.Or(address, "/?")
 		sent.Reset()
 		began := time.Now()
 		require.Equal(t, 200, monitortest.Get(t, pages, address+query).Code, query)

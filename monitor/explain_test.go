@@ -12,6 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
@@ -27,6 +28,8 @@ func TestPageQueriesAreBounded(t *testing.T) {
 	s := monitortest.SetUpShop(t, server.Client(t, options.Client().SetMonitor(sent.Monitor())), database)
 	s.Fill(t)
 	s.Emit(t, "many", "") // the parent of the backlog
+	const searchedEvent = "searched"
+	s.Publish(t, outbox.Message{ID: searchedEvent, Type: "many", Payload: 1, Handlers: []string{"many", "more"}})
 	fillLargeBacklog(t, s)
 	db := s.Client.Database(s.Database)
 	pages := monitor.New(s.Store, monitor.Options{
@@ -40,6 +43,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 		"/?page=stuck&cause=no", "/?page=dead&cause=no", "/?page=failing&cause=no", "/?page=deliveries&status=dead&cause=no", "/?page=execution&id=many",
 		"/?page=executions&status=many,+RUNNING", "/?page=executions&status=Many&definition=Many", "/?page=executions&prefix=+'x-1'&label=owner+%3D+bob",
 		"/?page=executions&prefix=outbox:nobody:1", "/?page=deliveries&handler=+many&key='many'", "/?page=deliveries&handler=Many",
+		"/?page=search&id=e-0000001", "/?page=search&id=mail:nothing", "/?page=search&id=" + searchedEvent,
 	}, allPageURLs...)
 	for _, address := range addresses {
 		sent.Reset()
@@ -53,7 +57,7 @@ func TestPageQueriesAreBounded(t *testing.T) {
 				continue
 			}
 			if from, _ := c.Body.Lookup(c.Name).StringValueOK(); from == "outbox_events" {
-				require.Contains(t, address, "id=", "listings must not read payloads")
+				require.Regexp(t, `id=|executions&prefix=[^&]*$`, address, "listings must not read payloads, unless they search for an ID")
 			}
 			cost := mongotest.Explain(t, db, c.Body)
 			what := fmt.Sprintf("%s: %.500s: %+v", address, c.Body, cost)

@@ -3,6 +3,7 @@ package monitor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"html/template"
 	"net/http"
 	"net/url"
@@ -66,6 +67,7 @@ type pageRequest struct {
 	showsRuns   bool // the executions are runs of package flow
 	refresh     autoRefresh
 	definitions map[string]string // caches the definition ID of each execution that the page has read; see previewPayload
+	elsewhere   findingList       // links to what the page would show if it covered the other stores and queues
 }
 
 func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
@@ -97,6 +99,7 @@ var pageRoutes = map[string]pageRoute{
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
+	"search":     {"", (*monitor).requireAnyStoreConfigured, (*monitor).loadSearch},
 	"schedules":  {"schedules", (*monitor).requireRunsReady, (*monitor).loadSchedules},
 	"limits":     {"limits", (*monitor).requireRunsReady, (*monitor).loadLimits},
 	"outbox":     {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadOutbox},
@@ -112,7 +115,10 @@ func (m *monitor) serve(w http.ResponseWriter, r *http.Request, req *pageRequest
 	req.showsRuns = m.runs != nil
 	switch {
 	case r.Method == http.MethodPost:
-		if err := m.performFormAction(w, r, req); err != nil {
+		err := m.performFormAction(w, r, req)
+		if repeated, ok := errors.AsType[*repeatedSignalPage](err); ok {
+			m.renderPage(w, req, "execution", repeated.toPage())
+		} else if err != nil {
 			m.renderError(w, req, toPageError(err))
 		}
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:

@@ -73,6 +73,9 @@ func (m *monitor) loadOverview(r *pageRequest) (loadedPage, error) {
 	if m.runs != nil {
 		data.Findings.sort()
 	}
+	if m.site.hasOverview() && len(data.Findings.Problems()) == 0 {
+		r.elsewhere = m.countElsewhere(r, stuckWork|deadLetters, m.executionStore, m.outboxStore)
+	}
 	data.QuietHeadline = data.Findings.quietHeadline(data.Failures.Retrying)
 	return page, nil
 }
