@@ -60,6 +60,7 @@ func (m *monitor) loadDeadLetters(r *pageRequest) (_ loadedPage, err error) {
 		return loadedPage{}, err
 	}
 	data.Table = m.newDeadLetterTable(r, letters)
+	r.elsewhere = m.countElsewhere(r, deadLetters, m.executionStore)
 	return loadedPage{title: "Dead letters", templateData: data}, nil
 }
 

@@ -32,6 +32,33 @@ type deliveryRow struct {
 	Since   timeView // when the delivery started failing
 	Running timeView // when the current attempt started; set only if it is long-running
 	Claimed timeView // when the current attempt started, if known
+	Ended   timeView // when it was delivered, dead-lettered or discarded
+}
+
+// IsDiscarded reports whether a completed delivery was discarded instead of delivered.
+func (row deliveryRow) IsDiscarded() bool {
+	return row.Status == "completed" && (row.LastError == "discarded" || strings.HasPrefix(row.LastError, "discarded: "))
+}
+
+// ShownStatus returns the status, or "discarded", which is stored as "completed".
+func (row deliveryRow) ShownStatus() string {
+	if row.IsDiscarded() {
+		return "discarded"
+	}
+	return row.Status
+}
+
+// HasPastError reports whether LastError no longer applies, because the delivery is completed, or has not failed since it was requeued.
+func (row deliveryRow) HasPastError() bool {
+	switch row.Status {
+	case "dead":
+		return false
+	case "pending":
+		return row.LastError != "" && row.Attempt == 0
+	case "processing":
+		return row.LastError != "" && row.Attempt <= 1
+	}
+	return row.LastError != ""
 }
 
 // IsInterrupted reports whether the retry waits for an interrupted handler to stop.
@@ -40,7 +67,10 @@ func (row deliveryRow) IsInterrupted() bool {
 }
 
 func (r *pageRequest) newDeliveryRow(d *outbox.Delivery) *deliveryRow {
-	return &deliveryRow{*d, r.newTimeView(d.DueAt), r.newTimeView(d.StuckSince), r.newTimeView(d.RunningSince), r.newTimeView(d.ClaimedAt)}
+	return &deliveryRow{
+		Delivery: *d, Due: r.newTimeView(d.DueAt), Since: r.newTimeView(d.StuckSince), Running: r.newTimeView(d.RunningSince),
+		Claimed: r.newTimeView(d.ClaimedAt), Ended: r.newTimeView(d.FinishedAt),
+	}
 }
 
 func (r *pageRequest) newDeliveryRows(items []outbox.Delivery) (rows []deliveryRow) {
@@ -67,6 +97,7 @@ func (m *monitor) loadDeliveries(r *pageRequest) (loadedPage, error) {
 		listing := causeListing[outbox.Delivery]{read: read, causeOf: causeOfDelivery, params: data.params("dead")}
 		items, data.Causes, data.Pager, err = listing.load(r)
 		data.Table.Buttons = r.bulkButtons(bulkButton{"requeue deliveries", "Requeue", false}, bulkButton{"discard deliveries", "Discard", true})
+		r.elsewhere = m.countElsewhere(r, deadLetters, m.outboxStore)
 	} else {
 		var next string
 		items, next, err = read(r.query.Get("after"), rowsPerPage)
@@ -115,8 +146,11 @@ type deliveryPage struct {
 	Payload, Headers payloadView
 }
 
-// IsDiscarded reports whether a completed delivery was discarded instead of delivered.
-func (p *deliveryPage) IsDiscarded() bool { return strings.HasPrefix(p.LastError, "discarded") }
+// HasPastError is false while the event is damaged, which LastError then reports even before the first attempt.
+func (p *deliveryPage) HasPastError() bool {
+	isDamaged := p.Message.Payload == nil && strings.HasPrefix(p.LastError, "damaged: ")
+	return p.deliveryRow.HasPastError() && !isDamaged
+}
 
 func (m *monitor) loadDelivery(r *pageRequest) (loadedPage, error) {
 	d, err := m.readDelivery(r)

@@ -155,6 +155,9 @@ func (m timeView) IsOverdue() bool {
 // Exact formats the time in UTC with milliseconds.
 func (m timeView) Exact() string { return m.shownTime.UTC().Format("2006-01-02 15:04:05.000 UTC") }
 
+// ToSecond formats the time in UTC without milliseconds.
+func (m timeView) ToSecond() string { return m.shownTime.UTC().Format("2006-01-02 15:04:05 UTC") }
+
 // ISO formats the time for the datetime attribute of an HTML time element.
 func (m timeView) ISO() string { return m.shownTime.UTC().Format("2006-01-02T15:04:05.000Z") }
 

@@ -113,6 +113,21 @@ func (m *monitor) shortName() string {
 	return name
 }
 
+// executionStoreName is like partName, but leaves out the outbox.
+func (m *monitor) executionStoreName() string {
+	if m.outboxStore == nil {
+		return m.partName()
+	}
+	return strings.TrimSuffix(m.partName(), " and outbox")
+}
+
+func (m *monitor) executionNoun() string {
+	if m.runs != nil {
+		return "run"
+	}
+	return "execution"
+}
+
 func (m *monitor) partName() string {
 	name := m.shortName()
 	if m.runs == nil {

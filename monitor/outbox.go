@@ -85,6 +85,7 @@ func (m *monitor) loadFailingDeliveries(r *pageRequest) (loadedPage, error) {
 	}
 	items, summary, pager, err := listing.load(r)
 	table := deliveryTable{r.newDeliveryRows(items), r.bulkButtons(bulkButton{"retry deliveries", "Retry", false})}
+	r.elsewhere = m.countElsewhere(r, stuckWork, m.outboxStore)
 	return loadedPage{title: "Failing deliveries", templateData: &deliveriesPage{Causes: summary, Table: table, Pager: pager}}, err
 }
 

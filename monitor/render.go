@@ -40,6 +40,7 @@ type layoutData struct {
 	Runs       bool // the executions are runs of package flow
 	Database   string
 	Notice     notice
+	Elsewhere  findingList // its URLs already have the parameter "queue"
 	Refresh    autoRefresh
 	Data       any
 }
@@ -74,7 +75,7 @@ func (m *monitor) renderPage(w http.ResponseWriter, r *pageRequest, name string,
 func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) layoutData {
 	d := layoutData{
 		Title: page.title, Now: r.newTimeView(r.now), Notice: m.noticeFor(r.query.Get("done")), Refresh: r.refresh, Data: page.templateData,
-		MayOperate: r.level >= Operate, MayAdminister: r.level >= Administer,
+		MayOperate: r.level >= Operate, MayAdminister: r.level >= Administer, Elsewhere: r.elsewhere,
 		IsSiteWide: r.isSiteWide || m.isEmpty() && m.site.hasOverview(),
 	}
 	if d.IsSiteWide {
@@ -87,6 +88,9 @@ func (m *monitor) newLayoutData(r *pageRequest, name string, page loadedPage) la
 	d.Tabs = m.navTabs(pageRoutes[name].navTabName)
 	d.Database = m.databaseName()
 	d.Search = r.query.Get("prefix")
+	if name == "search" {
+		d.Search = r.query.Get("id")
+	}
 	d.Executions = m.executionStore != nil
 	d.Outbox = m.outboxStore != nil
 	d.Runs = m.runs != nil

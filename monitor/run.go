@@ -2,7 +2,6 @@ package monitor
 
 import (
 	"cmp"
-	"crypto/rand"
 	"errors"
 	"slices"
 	"strconv"
@@ -58,7 +57,7 @@ type runPage struct {
 	HidesValues         bool // the store has a custom codec, so the page shows no step results; see setValue
 	CanResume           bool
 	SignalNames         []string // the signals that the run waits for, which the signal form offers
-	SignalKey           string   // deduplicates the signal if the form is submitted twice
+	SignalKey           string   // see typedSignal
 
 	tickets map[string]runformat.Ticket // by the name of the pending call
 }
@@ -133,7 +132,7 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.IsEditableSchedule = runformat.IsCron(p.Summary.ID, p.Summary.DefinitionID, p.Stored.Input)
 	p.IsSchedule = isScheduleRun(p.Inspection)
 	p.tickets = ticketsByCall(p.Stored.Tickets)
-	p.SignalKey = rand.Text()
+	p.SignalKey = firstSignalCopy
 	p.Started = r.newTimeView(d.StartedAt)
 	p.Duration = formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
 	// IsIdle makes the page warn that work is overdue. Do not warn right after an action ("done" is set): the end of a pause, for example,

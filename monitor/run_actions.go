@@ -3,8 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -30,14 +28,15 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if err := validateJSON("payload", payload); err != nil {
 			return "", err
 		}
-		name, err := resolveSignalName(typedName, runformat.Parse(run.Data).AwaitedSignals())
+		names, err := m.runs.addSentName(r.ctx, runformat.Parse(run.Data).AwaitedSignals(), typedSignal{run.Summary.ID, typedName, payload})
 		if err != nil {
 			return "", err
 		}
-		// A double click submits the same formKey twice, and must send only one signal. The deduplication key also covers the name and the
-		// payload, so that an operator who goes back, edits the form and submits it again does send another signal.
-		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, typedName, payload)))
-		return "signalled", m.runs.engine.Signal(r.ctx, run.Summary.ID, name, json.RawMessage(payload), key)
+		name, err := resolveSignalName(typedName, names)
+		if err != nil {
+			return "", err
+		}
+		return "signalled", m.runs.sendSignalOnce(r.ctx, typedSignal{run.Summary.ID, name, payload}, formKey, !isFinished(run))
 	})
 }
 

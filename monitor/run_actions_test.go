@@ -51,18 +51,18 @@ func TestResubmittedSignalIsSentOnce(t *testing.T) {
 	runs := monitortest.NewRuns(t, nil)
 	runs.Start(t, "r", nil, waitForGo)
 	pages := monitor.New(runs.Engine.Store(), operateOnly)
-	form, fresh := signalForm(t, pages, "r", "1"), signalForm(t, pages, "r", "1")
-	edited := maps.Clone(form)
-	edited.Set("payload", "2")
-	for i, f := range []url.Values{form, edited, fresh} {
-		for range 2 {
-			require.Equal(t, "?done=signalled&id=r&page=execution", post(t, pages, runURL("r"), f).Header.Get("Location"))
-			require.Equal(t, i+1, runs.Describe(t, "r").UnreadSignals)
-		}
+	form := signalForm(t, pages, "r", "1")
+	for i, changes := range []url.Values{nil, {"payload": {"2"}}, {"name": {"other"}}} {
+		require.Equal(t, "?done=signalled&id=r&page=execution", post(t, pages, runURL("r"), withFields(form, changes)).Header.Get("Location"))
+		reloaded := withFields(signalForm(t, pages, "r", "1"), changes)
+		require.Contains(t, post(t, pages, runURL("r"), reloaded).Body, "This signal had been sent already.")
+		require.Equal(t, i+1, runs.Describe(t, "r").UnreadSignals)
 	}
 	runs.Drain(t)
 	require.Contains(t, visibleText(t, pages, runURL("r")), "Result 1")
-	require.Equal(t, http.StatusSeeOther, post(t, pages, runURL("r"), form).Code, "the run has finished since")
+	repeated := post(t, pages, runURL("r"), form).Body
+	require.Contains(t, repeated, "The run has finished since.")
+	require.NotContains(t, repeated, "Send it again")
 }
 
 // The signal is stored, but its reply is lost, and the run is deleted before the store can read the outcome.

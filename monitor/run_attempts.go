@@ -15,6 +15,7 @@ type attemptRow struct {
 	First, Last int // the numbers of the attempts
 	At          timeView
 	Error       string
+	Sequel      string // why Error no longer applies; empty if it does
 }
 
 // runFailure is the reason why a run is retrying.
@@ -27,7 +28,7 @@ type runFailure struct {
 
 func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 	newRow := func(a flow.Attempt) attemptRow {
-		return attemptRow{p.parseCallName(a.Name), a.Number, a.Number, r.newTimeView(a.At), a.Error}
+		return attemptRow{p.parseCallName(a.Name), a.Number, a.Number, r.newTimeView(a.At), a.Error, ""}
 	}
 	for _, a := range d.InProgress {
 		p.InProgress = append(p.InProgress, newRow(a))
@@ -43,8 +44,26 @@ func (p *runPage) setAttempts(r *pageRequest, d *flow.Description) {
 				continue
 			}
 		}
+		row.Sequel = describeSequel(d, a.Name)
 		p.FailedAttempts = append(p.FailedAttempts, row)
 	}
+}
+
+// describeSequel says why the errors of the named step's attempts no longer apply. It returns "" if they do.
+func describeSequel(d *flow.Description, name string) string {
+	succeeds := func(cp flow.Checkpoint) bool {
+		return cp.Kind == "result" && (cp.Name == name || resumesCall(cp.Name, name))
+	}
+	switch i := slices.IndexFunc(d.Checkpoints, succeeds); {
+	case i >= 0 && d.Checkpoints[i].Resolved:
+		return "An operator has resolved the step since."
+	case i >= 0:
+		return "The step has succeeded since."
+	case slices.ContainsFunc(d.Checkpoints, func(cp flow.Checkpoint) bool { return resumesCall(cp.Name, name) }),
+		slices.ContainsFunc(d.Pending, func(call flow.Pending) bool { return resumesCall(call.Name, name) }):
+		return "The step has been resumed since."
+	}
+	return ""
 }
 
 // readFailure sets p.Failure if the run is retrying. It uses the same query for failures as the other pages and the mongostore command.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/execstore/mongostore/flow"
@@ -28,7 +29,7 @@ type stepRow struct {
 	Class        string // the CSS class of the bar
 	Attempts     int
 	Error        string
-	Start        timeView
+	Start, End   timeView // End is unset until the call has returned
 	Duration     string
 	Bar          axisRange
 	Value, Input payloadView
@@ -38,6 +39,24 @@ type stepRow struct {
 
 	IsResolved, IsRecovered, FollowsRewind bool
 	Gap                                    string // the time since the previous call ended; see setGap
+	WasResumed                             bool   // the call has failed, but Resume has made the run repeat it
+}
+
+// Times says when the call began and ended. It names only the end of a call that began in the same second, and names a date only once.
+func (row stepRow) Times() string {
+	began := row.Start.ToSecond()
+	ended := row.End.ToSecond()
+	date := began[:len(time.DateOnly)]
+	switch {
+	case !row.End.IsSet():
+		return "began " + began
+	case began == ended:
+		return "ended " + ended
+	}
+	if clock, isSameDay := strings.CutPrefix(ended, date); isSameDay {
+		return "began " + strings.TrimSuffix(began, " UTC") + ", ended" + clock
+	}
+	return "began " + began + ", ended " + ended
 }
 
 // runCall is one call of a run on the time axis. A call that has returned has a checkpoint. Any other call has pending, attempt or both
@@ -152,10 +171,24 @@ func (m *monitor) newStepChart(r *pageRequest, run *runPage, d *flow.Description
 		row.Key = d.IdempotencyKey(call.name)
 		row.setGap(run, call, all[:first-1+i])
 		row.Start = r.newTimeView(call.start)
+		if call.checkpoint != nil && row.Outcome != outcomeStarted && row.Type != runformat.MapKind { // a Map's end is not stored
+			row.End = r.newTimeView(call.end)
+		}
+		row.WasResumed = row.Class == "bad" && slices.ContainsFunc(all, func(c runCall) bool { return resumesCall(c.name, call.name) })
 		row.Bar = chart.Axis.bar(call.period)
 		chart.Rows = append(chart.Rows, row)
 	}
 	return chart, nil
+}
+
+// outcomeStarted is the outcome of a call whose checkpoint records only its start.
+const outcomeStarted = "started"
+
+// resumesCall reports whether the call named later repeats the call named failed, after one or more resumes.
+func resumesCall(later, failed string) bool {
+	a := runformat.ParseCall(later)
+	b := runformat.ParseCall(failed)
+	return a.Kind == b.Kind && a.Name == b.Name && a.Resumes > b.Resumes
 }
 
 // setGap sets row.Gap if a second or more passed between the end of the previous call and the start of call. It sets row.FollowsRewind if
@@ -224,7 +257,7 @@ func (m *monitor) newStepRow(run *runPage, call runCall) stepRow {
 	row.IsResolved = cp.Resolved
 	switch cp.Kind {
 	case "action":
-		row.Outcome = "started"
+		row.Outcome = outcomeStarted
 	case "result", "keep":
 		row.Outcome = "done"
 		row.Class = "good"
@@ -276,7 +309,7 @@ func (m *monitor) setValue(row *stepRow, run *runPage, cp *flow.Checkpoint) {
 		}
 	case row.Type == runformat.MapKind:
 		if run.Summary.Status != runformat.Done { // the checkpoint records only the Map's start, so the Map may not have finished
-			row.Outcome = "started"
+			row.Outcome = outcomeStarted
 		}
 		if cp.Decode(&value) == nil {
 			row.Note = "limit " + string(value)

@@ -35,6 +35,7 @@ func (row stuckEntryRow) IsInterrupted() bool {
 }
 
 func (m *monitor) loadStuckExecutions(r *pageRequest) (loadedPage, error) {
+	r.elsewhere = m.countElsewhere(r, stuckWork, m.executionStore)
 	if m.runs != nil {
 		return m.loadStuckRuns(r)
 	}
