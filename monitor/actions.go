@@ -3,6 +3,7 @@ package monitor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 
@@ -109,6 +110,10 @@ func (m *monitor) performFormAction(w http.ResponseWriter, r *http.Request, req 
 		if err == nil {
 			req.query.Set("done", m.qualifySummary(req, name, done))
 			redirect(w, "?"+req.query.Encode())
+			return nil
+		}
+		if repeated, ok := errors.AsType[*repeatedSignalPage](err); ok {
+			m.renderPage(w, req, "execution", repeated.toPage())
 			return nil
 		}
 		failure = toPageError(err)

@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"errors"
 	"html/template"
 	"net/http"
 	"net/url"
@@ -115,10 +114,7 @@ func (m *monitor) serve(w http.ResponseWriter, r *http.Request, req *pageRequest
 	req.showsRuns = m.runs != nil
 	switch {
 	case r.Method == http.MethodPost:
-		err := m.performFormAction(w, r, req)
-		if repeated, ok := errors.AsType[*repeatedSignalPage](err); ok {
-			m.renderPage(w, req, "execution", repeated.toPage())
-		} else if err != nil {
+		if err := m.performFormAction(w, r, req); err != nil {
 			m.renderError(w, req, toPageError(err))
 		}
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
