@@ -40,9 +40,9 @@ func visibleText(t testing.TB, h http.Handler, address string) string {
 	return strings.Join(strings.Fields(html.UnescapeString(text)), " ")
 }
 
-// withoutKeys removes the idempotency keys, which differ between test runs.
+// withoutKeys removes the idempotency keys of a chart, which differ between test runs, and the times that precede them.
 func withoutKeys(text string) string {
-	return regexp.MustCompile(` idempotency key \w{32}`).ReplaceAllString(text, "")
+	return regexp.MustCompile(` idempotency key \w{32}|,? (began|ended) [-\d]* ?\d\d:\d\d:\d\d( UTC)?`).ReplaceAllString(text, "")
 }
 
 func waitForGo(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[any](c, "go", 0) }

@@ -46,7 +46,7 @@ func TestRunPageShowsActionsAndAFailingUndo(t *testing.T) {
 	for _, want := range []string{
 		"undo hotel: 1 attempt", "The run counts as failing", "It then ends as FAILED. [^.]*sold out Retry now",
 		"Actions 1 failed: boat 1 kept: fee 2 undoing: flight, hotel 1 undone: car",
-		`action fee kept done \S+ s input of book "fee" value 7 idempotency key \w+ keep fee done`,
+		`action fee kept done \S+ s input of book "fee" value 7 began [^U]+ UTC idempotency key \w+ keep fee done`,
 		"action hotel undoing done", "action car undone done",
 		`action boat failed \d`, "undo car done", "undo hotel retrying",
 	} {

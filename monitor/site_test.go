@@ -123,7 +123,7 @@ func TestSiteRoutes(t *testing.T) {
 		require.Equal(t, c.want, monitortest.Get(t, c.pages, "/"+c.from).Header.Get("Location"), c.from)
 	}
 	requireText(t, queues, "/", "All Queues (default) imports", "Nothing is stuck")
-	requireText(t, all, "/?page=search&id=both", "Where this ID exists both Default queueQueue imports")
+	requireText(t, all, "/?page=search&id=both", "Where this ID exists both Default queue The run “both” Queue imports The run “both”")
 	requireText(t, all, "/?page=search&id=%ff%00", "ID not found")
 	requireText(t, all, "/?page=overview", "Executions by status")
 	requireText(t, all, "/?page=executions", "order-1")
