@@ -27,7 +27,7 @@ func TestListsOfFailuresCountTheOtherLists(t *testing.T) {
 	const (
 		stuckInStore  = "Store 1 execution is stuck "
 		stuckInOutbox = "Outbox 1 delivery is failing "
-		stuckInQueue  = "Default queue 5 runs are stuck "
+		stuckInQueue  = "Default queue 4 runs are stuck "
 		deadInStore   = "Store 1 dead letter "
 		deadInOutbox  = "Outbox 1 delivery is dead-lettered "
 	)
@@ -61,12 +61,12 @@ func TestSearchFindsEvents(t *testing.T) {
 		outbox.Message{ID: "evt-2", Type: "t", Payload: 1, Handlers: []string{"mail", "ledger"}},
 		outbox.Message{ID: "order-7", Type: "t", Payload: 1, Handlers: []string{"mail"}})
 	pages := monitor.New(s.Store, monitor.Options{Authorize: monitortest.View, Outbox: s.Outbox})
-	for typed, want := range map[string]string{"+'evt:1'": "?id=mail%3Aevt%3A1&page=delivery", "evt-2": "?id=evt-2&page=search"} {
-		reply := monitortest.Get(t, pages, "/?page=executions&prefix="+typed)
+	for _, search := range []string{"/?page=executions&prefix=", "/?page=search&id="} {
+		reply := monitortest.Get(t, pages, search+"+'evt:1'")
 		require.Equal(t, http.StatusSeeOther, reply.Code)
-		require.Equal(t, want, reply.Header.Get("Location"))
+		require.Equal(t, "?id=mail%3Aevt%3A1&page=delivery", reply.Header.Get("Location"))
+		requireText(t, pages, search+"evt-2", "“evt-2” to ledger pending", "“evt-2” to mail pending")
 	}
-	requireText(t, pages, "/?page=search&id=evt-2", "“evt-2” to ledger pending", "“evt-2” to mail pending")
 	requireText(t, pages, "/?page=executions&prefix=order-7", "Elsewhere Outbox The delivery of “order-7” to mail pending Executions")
 	requireText(t, pages, "/?page=search&id=%00%FF", "ID not found")
 }

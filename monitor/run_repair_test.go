@@ -164,6 +164,20 @@ func TestResolveTakesAResultOrAnError(t *testing.T) {
 	}
 }
 
+func TestResolveWithNullGivesTheZeroValueUnderACustomCodec(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	runs := monitortest.NewRuns(t, maskingCodec{})
+	pages := monitor.New(runs.Engine.Store(), allActions)
+	runs.FillDispute(t, "r", "refund")
+	runs.Pause(t, "r")
+	_, form := previewRepair(t, pages, "resolve step", "r", "step refund")
+	confirmRepair(t, pages, withFields(form, url.Values{"result": {"null"}}))
+	pressButton(t, pages, "r", "resume")
+	runs.Drain(t)
+	require.Equal(t, "DONE", runs.Describe(t, "r").Summary.Status)
+}
+
 func TestResolveOffersTheNextUndo(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -11,9 +11,9 @@ import (
 
 // typedSignal is a signal that an operator has entered.
 //
-// Its deduplication key is made of its payload and of the form field "key", which numbers the copies of one signal: the form on a run's page
-// always sends copy 1, and repeatedSignalPage offers the next. A random key for each page would not do, because a browser that goes back
-// loads the page again, and restores only the typed fields.
+// Its deduplication key covers its name, its payload and the form field "key", which numbers the copies of one signal. The form on a run's
+// page always sends copy 1, and repeatedSignalPage offers the next. A random key for each page would not do, because a browser that goes
+// back loads the page again, and restores only the typed fields.
 type typedSignal struct{ run, name, payload string }
 
 const firstSignalCopy = "1"

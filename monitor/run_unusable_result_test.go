@@ -40,7 +40,7 @@ func TestUnusableResultIsResumedOrResolvedButNotRetried(t *testing.T) {
 	require.Regexp(t, "(?s)Steps that had begun.*step ship.*has succeeded", page.Body)
 	page, form := previewRepair(t, pages, "resolve step", "resolved", "step ship")
 	require.Contains(t, page.Body, "The step has succeeded before")
-	confirmRepair(t, pages, form)
+	confirmRepair(t, pages, withFields(form, url.Values{"result": {"2"}}))
 	pressButton(t, pages, "resolved", "resume")
 	runs.Drain(t)
 

@@ -126,9 +126,9 @@ func (m *monitor) findDeliveries(r *pageRequest, typed string) (found findingLis
 }
 
 // resolveSearchedPrefix handles the search box of a store or a queue, which submits a prefix and no other filter. It sets f.Prefix to the
-// first reading of the typed text with which an ID starts. It also looks for the exact ID in all parts: it returns the URL of the matches
-// if the list would be empty, and otherwise puts them into r.elsewhere. A bulk action must not call it, because a shorter prefix selects
-// more runs.
+// first reading of the typed text with which an ID starts. It also looks for the exact ID in all parts. It returns the URL of a sole match
+// if the list would be empty, and otherwise puts the matches into r.elsewhere. A bulk action must not call it, because a shorter prefix
+// selects more runs.
 func (m *monitor) resolveSearchedPrefix(r *pageRequest, f *executionFilter) (redirectURL string, _ error) {
 	if f.Prefix == "" || f.Definition != "" || f.Parent != "" || len(f.Statuses)+len(f.Labels) > 0 || f.Period.IsSet() {
 		return "", nil
@@ -140,8 +140,8 @@ func (m *monitor) resolveSearchedPrefix(r *pageRequest, f *executionFilter) (red
 		return "", err
 	}
 	result := m.site.findID(r, typed)
-	if prefix == "" && len(result.Matches) > 0 {
-		return m.unscoped(cmp.Or(result.onlyMatch(), pageURL("search", "id", typed))), nil
+	if address := result.onlyMatch(); address != "" && prefix == "" {
+		return m.unscoped(address), nil
 	}
 	listed := m.scoped(pageURL("execution", "id", prefix))
 	r.elsewhere = append(slices.DeleteFunc(result.Matches, func(match finding) bool { return match.URL == listed }), result.Unreadable...)

@@ -134,7 +134,7 @@ func TestSiteRoutes(t *testing.T) {
 }
 
 var (
-	switcherPattern   = regexp.MustCompile(`(?s)<nav class="parts".*?</nav>`)
+	switcherPattern   = regexp.MustCompile(`(?s)<nav class="parts".*?</nav>|<aside class="elsewhere">.*?</aside>`)
 	anchorPattern     = regexp.MustCompile(`<a [^>]*href="(\?[^"]*)"`)
 	anyFormPattern    = regexp.MustCompile(`(?s)<form([^>]*)>.*?</form>`)
 	storeWordsPattern = regexp.MustCompile(`(?i)execution|definition|\bentr(y|ies)\b|\bwake\b|\bhandler`)
@@ -174,7 +174,7 @@ func TestLinksAndFormsStayInTheirQueue(t *testing.T) {
 	require.NotRegexp(t, "<script|<img|<!--|</style|ZgotmplZ|\u202e", monitortest.Get(t, pages, "/").Body)
 }
 
-// requireScoped checks that the links and forms outside the switcher keep the queue of a page, and returns the links.
+// requireScoped checks that the links and forms outside the switcher and "Elsewhere" keep the queue of a page, and returns the links.
 func requireScoped(t *testing.T, from *url.URL, body string) (links []string) {
 	t.Helper()
 	queue := from.Query().Get("queue")
