@@ -66,6 +66,7 @@ type pageRequest struct {
 	showsRuns   bool // the executions are runs of package flow
 	refresh     autoRefresh
 	definitions map[string]string // caches the definition ID of each execution that the page has read; see previewPayload
+	elsewhere   findingList       // links to what the page would show if it covered the other stores and queues
 }
 
 func (r *pageRequest) newTimeView(t time.Time) timeView { return timeView{r.now, t} }
@@ -98,6 +99,7 @@ var pageRoutes = map[string]pageRoute{
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
+	"search":     {"", (*monitor).requireAnyStoreConfigured, (*monitor).loadSearch},
 	"schedules":  {"schedules", (*monitor).requireRunsReady, (*monitor).loadSchedules},
 	"limits":     {"limits", (*monitor).requireRunsReady, (*monitor).loadLimits},
 	"outbox":     {"outbox", (*monitor).requireOutboxStoreReady, (*monitor).loadOutbox},
