@@ -19,6 +19,7 @@ type Pending struct {
 type ActiveCounts struct {
 	Due, Claimed, Later int
 	LongRunning         int       // a subset of Claimed
+	Paused              int       // would be Due, but the handler is paused
 	OldestDue           time.Time // the earliest due time among the Due deliveries; zero if Due is 0
 }
 
