@@ -28,7 +28,7 @@ var backlogGauges = []gauge[backlogStats]{
 	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlogStats) float64 { return float64(b.leasedCount) }},
 	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlogStats) float64 { return float64(b.longRunningCount) }},
 	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlogStats) float64 { return float64(b.backingOffCount) }},
-	{"mongostore.paused", "{item}", "Number of paused executions. Always 0 for the outbox.", func(b backlogStats) float64 { return float64(b.pausedCount) }},
+	{"mongostore.paused", "{item}", "Number of paused executions, or of pending outbox deliveries whose handler is paused.", func(b backlogStats) float64 { return float64(b.pausedCount) }},
 	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlogStats) float64 { return float64(b.deadLetterCount) }},
 	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlogStats.oldestDueAgeSeconds},
 	{"mongostore.oldest_failure.age", "s", "Longest time that an entry or outbox delivery has been failing.", func(b backlogStats) float64 {
@@ -74,8 +74,8 @@ func (t Telemetry) Watch(store *mongostore.Store) (metric.Registration, error) {
 }
 
 // WatchOutbox is like [Telemetry.Watch], but for a store of package outbox. The gauges count deliveries, and
-// their attribute mongostore.store is "outbox". Deliveries cannot be paused, so mongostore.paused is 0. Returns
-// an error if the MeterProvider cannot register the gauges.
+// their attribute mongostore.store is "outbox". The deliveries of a paused handler count in mongostore.paused, and not as due or failing.
+// Returns an error if the MeterProvider cannot register the gauges.
 func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error) {
 	return t.registerBacklogGauges("outbox", func(ctx context.Context) (backlogStats, error) {
 		st, err := store.Backlog(ctx)
@@ -83,7 +83,7 @@ func (t Telemetry) WatchOutbox(store *outbox.Store) (metric.Registration, error)
 			return backlogStats{}, err
 		}
 		oldest, err := admin.ForOutbox(store).OldestFailure(ctx)
-		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, 0, st.Dead, st.OldestDue, oldest.Since}, err
+		return backlogStats{st.Due, st.Processing, st.LongRunning, st.BackingOff, st.Paused, st.Dead, st.OldestDue, oldest.Since}, err
 	})
 }
 

@@ -46,9 +46,14 @@ func (q adminQueries) Database() *mongo.Database {
 }
 
 // Pending returns the deliveries of this bus's handlers that are pending or leased, earliest due first. It
-// omits deliveries that are queued behind an earlier event with the same key.
+// omits deliveries that are queued behind an earlier event with the same key, and those of paused handlers.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
-	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inOperatorCondition(q.localHandlerIDs()), "due_at", kv("$exists", true)),
+	pauses, err := q.readPauses(ctx, q.sequenceCounters)
+	if err != nil {
+		return nil, wrapErr("list pending deliveries", err)
+	}
+	handlers := itemsNotInSet(q.localHandlerIDs(), setOf(pauses.pausedHandlers()))
+	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", inOperatorCondition(handlers), "due_at", kv("$exists", true)),
 		options.Find().SetSort(indexes.Ascending("due_at", "_id")).SetProjection(kv("due_at", 1)))
 	if err != nil {
 		return nil, wrapErr("list pending deliveries", err)
@@ -222,7 +227,7 @@ func (q adminQueries) Head(ctx context.Context, handler, key string) (*Delivery,
 }
 
 // Active counts a handler's deliveries that are due, leased or due later. It examines at most limit
-// deliveries, earliest due first.
+// deliveries, earliest due first. If the handler is paused, its due deliveries count as Paused instead.
 func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n hook.ActiveCounts, err error) {
 	now := q.now()
 	docs, err := q.find(withoutSession(ctx), q.deliveries, kv("handler", handler, "due_at", kv("$exists", true)), options.Find().
@@ -243,6 +248,15 @@ func (q adminQueries) Active(ctx context.Context, handler string, limit int) (n 
 				n.OldestDue = at
 			}
 		}
+	}
+	if err != nil || n.Due == 0 {
+		return n, wrapErr("count active deliveries", err)
+	}
+	pauses, err := q.readPauses(ctx, q.sequenceCounters)
+	if pauses[handler].isPaused() {
+		n.Paused = n.Due
+		n.Due = 0
+		n.OldestDue = time.Time{}
 	}
 	return n, wrapErr("count active deliveries", err)
 }

@@ -155,8 +155,8 @@ func (b *Bus) deliverUntilDone(ctx context.Context, subs []*subscription) {
 
 // Drain delivers events until none is due by the store's Clock, including events that handlers publish
 // meanwhile, and returns the number of deliveries it completed. It is meant for tests and periodic jobs. It
-// does not wait for deliveries that are backing off, delayed, or leased or locked by other workers. Only one
-// Run or Drain may be active at a time. Like Run, Drain first records its handlers.
+// does not wait for deliveries that are backing off, delayed, or leased or locked by other workers, nor for a paused
+// handler. Only one Run or Drain may be active at a time. Like Run, Drain first records its handlers.
 //
 // Returns ErrInvalid if the bus is already running, ctx has an open transaction, or a handler's ID is recorded with another
 // event type. Returns ErrNoTransactions on a standalone server. Only ctx.Err() itself, unwrapped, means that ctx has ended
@@ -188,6 +188,7 @@ func (b *Bus) runDrainAndCountCompleted(ctx context.Context, drain func(context.
 		return 0, wrapErr("record handlers", recordErr)
 	}
 	defer b.repeatRecords(ctx, subs, &wg)()
+	b.store.pauses.reads.forget() // Drain does not poll again, so it must see a pause that has just ended
 	before := b.completedDeliveryCount.Load()
 	classify := b.abandonedWrites.Watch(ctx, func(err error) error { return wrapErr("drain", err) })
 	// A crash can leave a delivery queued behind an earlier one of the same key that has already finished.

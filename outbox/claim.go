@@ -44,7 +44,7 @@ const (
 //
 // For each handler and key, Claim returns at most one delivery, and only if no earlier one is unfinished and no other one
 // has an unexpired lease. Each handler therefore receives the events of a key one at a time, in commit order. Claim skips
-// deliveries that are locked by an open transaction, and dead-letters malformed ones.
+// deliveries that are locked by an open transaction or whose handler is paused, and dead-letters malformed ones.
 //
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. If a command fails or times out before any delivery
 // is claimed, Claim returns that error and no deliveries. A claim also times out, and releases its leases, if it has held them for
@@ -167,6 +167,14 @@ func (c *claimOperation) claimDeliveriesPageByPage(ctx context.Context) error {
 	}
 	size := 0
 	for emptyPages := 0; emptyPages < maxEmptyPagesPerClaim; {
+		handlers, err := c.omitPaused(ctx, c.opts.Handlers)
+		if err != nil || len(handlers) == 0 {
+			return err
+		}
+		if len(handlers) < len(c.opts.Handlers) {
+			c.opts.Handlers = handlers
+			skip = 0 // the offset may count deliveries of the paused handlers
+		}
 		want := min(c.opts.Limit-len(c.claimedDeliveries), maxClaimPageSize)
 		size = max(size, want)
 		before := len(c.claimedDeliveries)
@@ -206,9 +214,10 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	}
 	token := newLeaseToken(now)
 	overdue := time.AfterFunc(runner.ConfirmWithin(c.opts.LeaseFor), func() { c.releaseUnusedLeases(ctx, candidates, now, token) })
+	pauses := wait.StartAsync(func() (pausesByHandler, error) { return c.currentPauses(ctx) })
 	numLeased, leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
 	unreserve()
-	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr)
+	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr, pauses)
 	if !overdue.Stop() {
 		c.claimedDeliveries = slices.DeleteFunc(c.claimedDeliveries, func(d *Delivery) bool { return d.Token == token })
 		err = cmp.Or(err, context.DeadlineExceeded)
@@ -239,6 +248,7 @@ func (c *claimOperation) releaseUnusedLeases(ctx context.Context, candidates []s
 // releases the leases of those that must wait.
 func (c *claimOperation) collectLeasedDeliveries(
 	ctx context.Context, p claimPageResult, candidates []storedDelivery, now time.Time, token string, leaseErr error,
+	awaitPauses func() (pausesByHandler, error),
 ) (claimPageResult, error) {
 	// Read the events only after leasing. Until its delivery is leased, an event can be deleted and published
 	// again with a new payload, so an earlier read could return the old payload.
@@ -252,9 +262,11 @@ func (c *claimOperation) collectLeasedDeliveries(
 	}
 	leased, blocked, err := c.partitionAcquiredLeases(ctx, candidates, now, token, leaseErr)
 	found, eventsErr := events()
-	if err != nil {
+	pauses, pausesErr := awaitPauses()
+	if err := cmp.Or(err, pausesErr); err != nil {
 		return p, err
 	}
+	leased, blocked = blockPausedDeliveries(leased, blocked, pauses)
 	if eventsErr != nil && c.tolerateUnavailable(eventsErr) == nil {
 		leased, blocked = blockDeliveriesWithoutEvent(leased, blocked, found)
 		eventsErr = nil

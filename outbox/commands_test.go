@@ -70,10 +70,10 @@ var commandsTests = tests{
 		for i := range 20 {
 			b.append(t, msgs(fmt.Sprintf("e-%d", i), fmt.Sprintf("k-%d", i), 3)...)
 		}
-		claim() // the first claim also repairs and sweeps
+		claim() // the first claim also repairs, sweeps and reads the pauses
 		withRepair := sent.Names()
 		require.Subset(t, []string{"find", "aggregate", "update"}, withRepair)
-		require.LessOrEqual(t, len(withRepair), 4+5, "%v", withRepair)
+		require.LessOrEqual(t, len(withRepair), 4+5+1, "%v", withRepair)
 		ds := claim()
 		require.Len(t, ds, 10)
 		require.ElementsMatch(t, []string{"find", "update", "aggregate", "find"}, sent.Names(), "three commands to claim and one to read the events")

@@ -13,7 +13,8 @@ import (
 // Requeue schedules dead letters for delivery again, with their attempt counts reset, and returns how many it
 // requeued. IDs that do not exist or are not dead letters are ignored. A requeued delivery is ordered by its
 // original sequence number among the unfinished deliveries of its key, but does not start while a later one
-// is running. The order of the IDs does not matter.
+// is running. The order of the IDs does not matter, but pass a key's dead letters in one call: Requeue moves only the
+// given ones, which overtake any that stay dead.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Requeue again with the same IDs, which does not count
@@ -89,7 +90,7 @@ func (s *Store) requeueBatch(ctx context.Context, batch []storedDelivery) (int, 
 			"waiting_lane", either(kv("$concat", bson.A{"$handler", ":", "$key"}), remove),
 			"suspect_since", either(now, remove),
 		)),
-		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "postponed", "failing_since", "stuck_at"}),
+		kv("$unset", bson.A{"finished_at", "token", "runs", "deaths", "postponed", "failing_since", "paused_before_ms", "stuck_at"}),
 	}
 	// Step n requeues the n-th delivery of each queue. A single statement would update its documents in any order, and a bus
 	// could claim a later delivery while an earlier one is still dead.

@@ -60,6 +60,8 @@ type Delivery struct {
 	consecutiveCrashes int       // how many handler calls in a row ended without a result, as in a process crash; stored as "deaths"
 	postponements      int       // handler calls that were postponed; handlerCallCount does not include them
 	failingSince       time.Time // when the handler first returned an error; zero if it never has
+
+	pausedBeforeFailing time.Duration // how long the handler had been paused in all, up to failingSince
 }
 
 func deliveryID(d *Delivery) string { return d.ID }
@@ -91,7 +93,7 @@ const (
 type storedDelivery struct {
 	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, keyQueueName string
 
-	sequence, postponements                                      int64
+	sequence, postponements, pausedBeforeMillis                  int64
 	attempts, requeueCount, handlerCallCount, consecutiveCrashes int64
 	failingSince, stuckSince                                     time.Time
 	availableAt, dueAt                                           time.Time
@@ -118,6 +120,7 @@ func decodeDelivery(doc bson.Raw) storedDelivery {
 	if d.attempts > 1 {
 		d.consecutiveCrashes, _ = doc.Lookup("deaths").AsInt64OK()
 		d.postponements, _ = doc.Lookup("postponed").AsInt64OK()
+		d.pausedBeforeMillis, _ = doc.Lookup("paused_before_ms").AsInt64OK()
 		d.failingSince = asTime(doc.Lookup("failing_since"))
 	}
 	// Read stuck_at only if an attempt has failed. Otherwise it may be left over from before a requeue.
@@ -158,7 +161,7 @@ func (d storedDelivery) toDelivery() *Delivery {
 		Message:  Message{ID: d.eventID, Type: d.eventType, Key: d.orderingKey, NotBefore: d.availableAt},
 		Sequence: d.sequence, Attempt: int(d.attempts), DueAt: d.dueAt, StuckSince: d.stuckSince, keyQueueName: keyQueueName(d.handlerID, d.orderingKey),
 		handlerCallCount: int(d.handlerCallCount), consecutiveCrashes: int(d.consecutiveCrashes), failingSince: d.failingSince,
-		postponements: int(d.postponements),
+		postponements: int(d.postponements), pausedBeforeFailing: time.Duration(d.pausedBeforeMillis) * time.Millisecond,
 	}
 	if d.status == statusProcessing {
 		out.Until = d.dueAt

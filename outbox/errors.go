@@ -9,7 +9,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// Errors specific to this package. It also returns ErrInvalid, ErrLeaseLost, ErrTooLarge and
+// Errors specific to this package. It also returns ErrInvalid, ErrNotFound, ErrLeaseLost, ErrTooLarge and
 // ErrUnknownOutcome of package mongostore, with the corresponding error types.
 var (
 	// ErrNoTransactions means that the server does not support transactions, for example because it is a

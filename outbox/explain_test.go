@@ -328,8 +328,9 @@ func TestStatsAndBacklogReadNoCompletedDelivery(t *testing.T) {
 	if mongotest.WantsSharded() {
 		return // Explain cannot read a pipeline that is split over shards
 	}
-	require.Less(t, mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[0].Body).DocsExamined, int64(10))
-	totals := mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[1].Body)
+	require.Equal(t, []string{"find", "aggregate", "find", "aggregate"}, sent.Names(), "each call reads the pauses first")
+	require.Less(t, mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[1].Body).DocsExamined, int64(10))
+	totals := mongotest.Explain(t, b.deliveries.Database(), sent.Commands()[3].Body)
 	require.Less(t, totals.KeysExamined+totals.DocsExamined, int64(20))
 }
 

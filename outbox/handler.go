@@ -140,6 +140,9 @@ func (sub *subscription) Notify() { sub.bus.store.notifier.Notify(unixSeconds(su
 
 // Work runs the handler, then completes the delivery, schedules a retry, or dead-letters it.
 func (sub *subscription) Work(job *runner.Job, d *Delivery) {
+	if sub.releaseIfPaused(job, d) {
+		return
+	}
 	if sub.retryPolicy.Exhausted(d.handlerCallCount, d.consecutiveCrashes) {
 		d.Attempt-- // the handler does not run, so this claim is not an attempt
 		sub.enqueueFinishRequest(job, d, statusDead, errAttemptsExhausted, 0)
@@ -298,6 +301,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	now := sub.bus.store.now()
 	if d.failingSince.IsZero() {
 		d.failingSince = now
+		d.pausedBeforeFailing = sub.bus.store.pauses.lastRead()[sub.handlerID].totalUntil(now)
 	}
 	crashes := 0
 	cause = runner.LimitPostponements(&d.postponements, cause)
@@ -307,7 +311,7 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if runner.IsPostponed(cause) {
 		d.handlerCallCount--
 		crashes = d.consecutiveCrashes - 1
-	} else if sub.retryPolicy.ShouldDeadLetter(d.handlerCallCount, now.Sub(d.failingSince)) {
+	} else if sub.shouldGiveUp(job.Context(), d, now) {
 		sub.enqueueFinishRequest(job, d, statusDead, cause, took)
 		return
 	}
@@ -318,7 +322,11 @@ func (sub *subscription) retryOrDeadLetter(job *runner.Job, d *Delivery, cause e
 	if d.postponements > 0 {
 		postponed = int64(d.postponements)
 	}
-	failing = append(failing, kv("postponed", postponed)...)
+	var pausedBefore any = "$$REMOVE"
+	if d.pausedBeforeFailing > 0 {
+		pausedBefore = d.pausedBeforeFailing.Milliseconds()
+	}
+	failing = append(failing, kv("postponed", postponed, "paused_before_ms", pausedBefore)...)
 	write := func(ctx context.Context) error { return sub.bus.store.scheduleRetry(ctx, d, after, cause, failing...) }
 	if err := sub.bus.retryOutcomeWrite(job.CleanupContext(), sub.runner.RetryPeriod(), defaultOpTimeout, write); err != nil {
 		sub.bus.reportLeaseLost(d, err)

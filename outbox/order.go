@@ -64,6 +64,7 @@ const (
 	blockedByPredecessor                              // an earlier delivery with the same handler and key is unfinished
 	blockedByLeaseOfLaterDelivery                     // a later delivery with the same handler and key has an unexpired lease
 	blockedByUnavailableShard                         // the delivery's queue or event could not be read
+	blockedByPause                                    // the delivery's handler is paused
 )
 
 func (v *keyQueueSnapshot) blockReasonFor(d storedDelivery, now time.Time) deliveryBlockReason {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
@@ -43,10 +44,14 @@ func (s *Store) decodeHandlerRecords(doc bson.Raw) ([]handlerRecord, error) {
 	}
 	isMalformed := func(r handlerRecord) bool { return validateHandlerID("", r.HandlerID) != nil || r.EventType == "" }
 	if bson.Unmarshal(doc, &stored) != nil || slices.ContainsFunc(stored.Handlers, isMalformed) {
-		return nil, fmt.Errorf("the document with the _id %q in %s is damaged; see docs/storage-format.md#outbox",
-			handlerRecordsID, s.sequenceCounters.Name())
+		return nil, s.damagedRecordsError()
 	}
 	return stored.Handlers, nil
+}
+
+func (s *Store) damagedRecordsError() error {
+	return fmt.Errorf("the document with the _id %q in %s is damaged; see docs/storage-format.md#outbox",
+		handlerRecordsID, s.sequenceCounters.Name())
 }
 
 // recordHandlers records all of subs, or none if one of their names is recorded with another event type. Replacing that type would drop
@@ -140,7 +145,7 @@ func (b *Bus) awaitRecords(ctx context.Context, recorded <-chan struct{}) bool {
 // handlersOf returns the IDs of the handlers that receive an event type: the bus's subscribers, and the recorded handlers.
 func (b *Bus) handlersOf(ctx context.Context, typ string) (handlers []string, err error) {
 	for _, maxAge := range []time.Duration{maxHandlerRecordsAge, 0} { // only a current read may cause an event to be refused
-		records, err := b.store.cachedHandlerRecords(ctx, maxAge)
+		records, err := b.store.handlerRecords.get(ctx, b.store.wallClock, maxAge, b.store.readHandlerRecords)
 		if err != nil {
 			return nil, b.store.failTransaction(ctx, wrapErr("read recorded handlers", err))
 		}
@@ -171,65 +176,22 @@ func (s *Store) failTransaction(ctx context.Context, err error) error {
 	return s.preventCommit(ctx, err)
 }
 
-// cachedHandlerRecords returns the result of a read that began less than maxAge ago. Concurrent callers share one read.
-func (s *Store) cachedHandlerRecords(ctx context.Context, maxAge time.Duration) ([]handlerRecord, error) {
-	read, isNew := s.handlerRecords.joinOrBegin(s.wallClock(), maxAge)
-	if isNew {
-		defer close(read.done)
-		read.records, read.err = s.readHandlerRecords(ctx)
-		return read.records, read.err
-	}
-	select {
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	case <-read.done:
-	}
-	if read.err != nil { // the error may be old, or come from the other caller's ctx
-		return s.cachedHandlerRecords(ctx, 0)
-	}
-	return read.records, nil
-}
-
-// readHandlerRecords reads outside any transaction, whose snapshot may be older than a record.
 func (s *Store) readHandlerRecords(ctx context.Context) ([]handlerRecord, error) {
-	docs, err := mongox.RetryValue(withoutSession(ctx), func(ctx context.Context) ([]bson.Raw, error) {
-		return s.find(ctx, s.sequenceCounters, kv("_id", handlerRecordsID))
-	})
-	if err != nil || len(docs) == 0 {
+	doc, err := s.readRecordsDocument(ctx, s.sequenceCounters)
+	if err != nil {
 		return nil, err
 	}
-	return s.decodeHandlerRecords(docs[0])
+	return s.decodeHandlerRecords(doc)
 }
 
-// handlerRecordsCache holds the latest read of the records, which may be in flight. It is safe for concurrent use.
-type handlerRecordsCache struct {
-	mu     sync.Mutex
-	latest *handlerRecordsRead
-}
-
-type handlerRecordsRead struct {
-	beganAt time.Time
-	done    chan struct{} // closed when records and err are set
-	records []handlerRecord
-	err     error
-}
-
-// joinOrBegin returns the latest read if it is recent enough. Otherwise it returns a new one, which the caller must make.
-func (c *handlerRecordsCache) joinOrBegin(now time.Time, maxAge time.Duration) (read *handlerRecordsRead, isNew bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.latest != nil && maxAge > 0 {
-		// The monotonic clock can stop while a machine is suspended, and the wall clock can be set back, so ask both.
-		if age := max(now.Sub(c.latest.beganAt), now.Round(0).Sub(c.latest.beganAt)); age < maxAge {
-			return c.latest, false
-		}
+// readRecordsDocument returns an empty document if none is stored. It reads outside any transaction, whose snapshot may be older than a
+// record.
+func (s *Store) readRecordsDocument(ctx context.Context, from *mongo.Collection) (bson.Raw, error) {
+	docs, err := mongox.RetryValue(withoutSession(ctx), func(ctx context.Context) ([]bson.Raw, error) {
+		return s.find(ctx, from, kv("_id", handlerRecordsID))
+	})
+	if err != nil || len(docs) == 0 {
+		return rawbson.Empty, err
 	}
-	c.latest = &handlerRecordsRead{beganAt: now, done: make(chan struct{})}
-	return c.latest, true
-}
-
-func (c *handlerRecordsCache) forget() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.latest = nil
+	return docs[0], nil
 }

@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -144,6 +145,9 @@ func (s *Store) repairNextPageOfKeyQueues(ctx context.Context, now time.Time) er
 	r.resumeScanAfterHandlerAndKey = ""
 	if more {
 		r.resumeScanAfterHandlerAndKey = keyQueues[len(keyQueues)-1]
+		if handler, _, _ := strings.Cut(r.resumeScanAfterHandlerAndKey, ":"); s.pauses.lastRead()[handler].isPaused() {
+			r.resumeScanAfterHandlerAndKey = handlerPrefixUpperBound(handler) // a paused backlog must not slow the other handlers' claims
+		}
 	}
 	return nil
 }

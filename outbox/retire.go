@@ -15,7 +15,8 @@ import (
 
 // RetireHandler removes a handler that no program runs or subscribes any more. It deletes the handler's record, so that publishers stop
 // addressing it. After waiting 2 s for them to notice, it deletes all the handler's deliveries, even unfinished ones, and the events that
-// have no other delivery. It returns the number of deliveries deleted, which is 0 for an unknown handler. After an error, call it again.
+// have no other delivery, and ends any pause. It returns the number of deliveries deleted, which is 0 for an unknown handler. After an
+// error, call it again.
 //
 // See docs/outbox-reference.md#retiring-a-handler.
 //
@@ -44,7 +45,11 @@ func (s *Store) retireHandler(ctx context.Context, handler string) (deleted int6
 	if !wait.For(ctx, s.retirementDelay) {
 		return 0, ctx.Err()
 	}
-	return s.purgeMatchingDeliveries(ctx, filterByHandler(handler), kv("_id", 1), defaultPurgeBatchSize)
+	deleted, err = s.purgeMatchingDeliveries(ctx, filterByHandler(handler), kv("_id", 1), defaultPurgeBatchSize)
+	if err != nil {
+		return deleted, err
+	}
+	return deleted, s.deletePause(ctx, handler) // last, so that nothing is delivered meanwhile
 }
 
 // filterByHandler matches all deliveries of a handler, through the index on _id.

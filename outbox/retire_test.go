@@ -56,7 +56,7 @@ var retireTests = tests{
 		deletingAt := make(chan time.Time, 1)
 		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 			switch {
-			case m.Command == "update":
+			case m.Command == "update" && len(removedAt) == 0:
 				removedAt <- time.Now()
 			case m.Command == "find" && len(removedAt) > 0:
 				deletingAt <- time.Now()

@@ -23,6 +23,9 @@ type Stats struct {
 	// LongRunning is the number of processing deliveries whose handler has run for at least
 	// SubscribeOptions.StuckAfter and may be hung. Stuck lists them.
 	LongRunning int64
+	// Paused is the number of pending deliveries, and of those with an expired lease, whose handler is paused. Due, BackingOff and
+	// OldestDue leave out paused handlers.
+	Paused int64
 }
 
 // Stats counts the deliveries by status. It reads the same documents as Backlog, and one index key for each completed
@@ -36,26 +39,42 @@ func (s *Store) Stats(ctx context.Context) (Stats, error) {
 		countFinishedStages(statusCompleted, kv("$exists", true, "$not", isTime)))
 }
 
-// Backlog is like Stats, but leaves Stats.Completed zero. It reads only unfinished deliveries and dead letters, in one round
-// trip and outside any transaction in ctx. Returns an error only if that query fails.
+// Backlog is like Stats, but leaves Stats.Completed zero. It reads only unfinished deliveries and dead letters, in two round
+// trips and outside any transaction in ctx. Returns an error only if a query fails.
 func (s *Store) Backlog(ctx context.Context) (Stats, error) { return s.readStats(ctx) }
 
 func countFinishedStages(status string, finishedAt bson.D) bson.A {
 	return bson.A{kv("$match", kv("status", status, "finished_at", finishedAt)), kv("$count", "n"), kv("$set", kv("_id", status))}
 }
 
+func groupScheduledByStatusStage(now time.Time, pausedHandlers []string) bson.D {
+	count := func(all ...any) bson.D { return kv("$sum", kv("$cond", bson.A{kv("$and", bson.A(all)), 1, 0})) }
+	not := func(condition bson.D) bson.D { return kv("$not", bson.A{condition}) }
+	isDue := kv("$lte", bson.A{"$due_at", now})
+	isPaused := kv("$in", bson.A{"$handler", kv("$literal", pausedHandlers)})
+	return kv("$group", kv(
+		"_id", "$status",
+		"n", kv("$sum", 1),
+		"oldest", kv("$min", kv("$cond", bson.A{isPaused, nil, "$due_at"})),
+		"long_running", count(isLongRunningExpr(now)),
+		"due", count(not(isPaused), isDue),
+		"kept_back", count(not(isPaused), not(isDue), kv("$gt", bson.A{"$attempts", 0})),
+		"paused", count(isPaused, kv("$or", bson.A{isDue, kv("$eq", bson.A{"$status", statusPending})})),
+	))
+}
+
 // readStats counts the backlog, and adds the results of the pipelines in extraCounts.
 func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, error) {
 	var out Stats
-	count := func(when bson.D) bson.D { return kv("$sum", kv("$cond", bson.A{when, 1, 0})) }
-	now := s.now()
-	isDue := kv("$lte", bson.A{"$due_at", now})
+	pauses, err := s.readPauses(ctx, s.sequenceCounters)
+	if err != nil {
+		return out, wrapErr("stats", err)
+	}
 	backlog := []bson.A{
 		{
 			// The condition on handler is always true. It only makes the server use the (handler, due_at) index.
 			kv("$match", kv("handler", kv("$gte", bson.MinKey{}), "due_at", kv("$exists", true))),
-			kv("$group", kv("_id", "$status", "n", kv("$sum", 1), "oldest", kv("$min", "$due_at"), "long_running", count(isLongRunningExpr(now)),
-				"due", count(isDue), "kept_back", count(kv("$and", bson.A{kv("$gt", bson.A{"$attempts", 0}), kv("$not", bson.A{isDue})})))),
+			groupScheduledByStatusStage(s.now(), pauses.pausedHandlers()),
 		},
 		{kv("$match", kv("waiting_lane", kv("$gte", ""))), kv("$count", "n"), kv("$set", kv("_id", statusWaitingForPredecessor))},
 		countFinishedStages(statusDead, kv("$exists", true)),
@@ -66,6 +85,8 @@ func (s *Store) readStats(ctx context.Context, extraCounts ...bson.A) (Stats, er
 		status := rawbson.String(doc.Lookup("_id"))
 		due, isScheduled := doc.Lookup("due").AsInt64OK()
 		out.Due += due
+		paused, _ := doc.Lookup("paused").AsInt64OK()
+		out.Paused += paused
 		// The first pipeline groups all deliveries that have a due_at. A damaged waiting or finished delivery can have one too.
 		// Ignore its group here, because the pipeline for its status already counts that delivery.
 		if count := counts[status]; count != nil && (!isScheduled || status == statusPending || status == statusProcessing) {

@@ -54,7 +54,7 @@ type Store struct {
 	client           *mongo.Client
 	events           *mongo.Collection // one document per event, with its payload
 	deliveries       *mongo.Collection // one document per event and handler
-	sequenceCounters *mongo.Collection // one sequence counter per event key, and the records of the handlers
+	sequenceCounters *mongo.Collection // one sequence counter per event key, and the records and pauses of the handlers
 	pool             *mongox.Pool
 
 	opTimeout              time.Duration                     // limits a single command; see withOpTimeout
@@ -70,7 +70,8 @@ type Store struct {
 	txnsAwaitingRetry      atomic.Int64 // transactions that are backing off after a write conflict
 	stallRepair            stallRepairState
 	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
-	handlerRecords         handlerRecordsCache
+	handlerRecords         sharedRead[[]handlerRecord]
+	pauses                 pauseState
 	notifier               *notify.Notifier
 }
 

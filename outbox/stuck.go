@@ -27,10 +27,10 @@ type StuckOptions struct {
 
 // Stuck returns one page of unfinished deliveries that have failed before or whose handler is taking too long
 // (see Delivery.RunningSince), longest stuck first. Each blocks the later deliveries of its key. A delivery
-// held by a crashed process appears once another process takes it over.
+// held by a crashed process appears once another process takes it over. Of a paused handler, only the calls that are taking too long appear.
 //
-// The cost of a page is proportional to its size. A delivery that stays stuck throughout the listing appears
-// exactly once, except that a long-running first attempt moves to the end when it fails. Returns ErrInvalid
+// The cost of a page is proportional to its size, plus the failed deliveries of paused handlers. A delivery that stays stuck throughout
+// the listing appears exactly once, except that a long-running first attempt moves to the end when it fails. Returns ErrInvalid
 // if Limit is out of range or Cursor did not come from Stuck.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	order := []string{"stuck_at", "_id"}
@@ -38,6 +38,14 @@ func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*Page, error) {
 	// If a slow handler call has set stuck_at, the field remains after that call's lease has ended. List such a delivery only
 	// if the call is still running, or if an attempt has also failed.
 	filter = append(filter, kv("$expr", kv("$or", bson.A{kv("$not", bson.A{isStuckDueToSlowHandlerExpr()}), hasFailedAttemptExpr(), isLongRunningExpr(s.now())}))...)
+	pauses, err := s.readPauses(ctx, s.sequenceCounters)
+	if err != nil {
+		return nil, wrapErr("list stuck deliveries", err)
+	}
+	if paused := pauses.pausedHandlers(); len(paused) > 0 {
+		isPaused := kv("$in", bson.A{"$handler", kv("$literal", paused)})
+		filter = append(filter, kv("$and", bson.A{kv("$expr", kv("$cond", bson.A{isPaused, isLongRunningExpr(s.now()), true}))})...)
+	}
 	page, err := s.readPage(withoutSession(ctx), pageQuery{"StuckOptions", filter, order, cursor.Digest("stuck"), opts.Limit, opts.Cursor, opts.omitEventPayloads})
 	return page, wrapErr("list stuck deliveries", err)
 }

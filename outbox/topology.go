@@ -51,6 +51,7 @@ type chosenTopology struct {
 	queries topologyQueries
 
 	deliveriesWithCurrentRead *mongo.Collection // linearizable, except on a standalone server, which has no failovers
+	keysWithCurrentRead       *mongo.Collection // likewise
 }
 
 // chooseTopology selects the routing and the queries for the kind of server. Only its first call has an effect. The kind
@@ -59,6 +60,7 @@ type chosenTopology struct {
 func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	chosen := &chosenTopology{routing: sharding.For(server.Router)}
 	chosen.deliveriesWithCurrentRead = s.deliveriesWith(readconcern.Linearizable())
+	chosen.keysWithCurrentRead = s.sequenceCounters.Clone(options.Collection().SetReadConcern(readconcern.Linearizable()))
 	switch {
 	case server.Router:
 		majority := s.deliveriesWith(readconcern.Majority())
@@ -66,6 +68,7 @@ func (s *Store) chooseTopology(server mongox.ServerInfo) {
 	case server.Standalone:
 		chosen.queries = directQueries{s, s.deliveries}
 		chosen.deliveriesWithCurrentRead = s.deliveries
+		chosen.keysWithCurrentRead = s.sequenceCounters
 	default:
 		chosen.queries = directQueries{s, s.deliveriesWith(readconcern.Snapshot())}
 	}

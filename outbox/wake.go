@@ -1,7 +1,9 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -28,6 +30,7 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 	interval := minPollInterval
 	delay := minPollInterval
 	var backoff mongox.Backoff
+	var held []string // paused handlers that have due deliveries; the poll does not read those again
 	var repairs sync.WaitGroup
 	defer repairs.Wait()
 	for {
@@ -39,7 +42,11 @@ func (b *Bus) runPollLoop(ctx context.Context, handlers []string) {
 		}
 		interval = max(min(2*interval, b.cfg.PollEvery), b.minIdlePollInterval)
 		p := b.store.newPoller(false)
-		due, next, err := b.store.findDueHandlers(ctx, p, handlers, interval)
+		due, next, err := b.store.findDueHandlers(ctx, p, itemsNotInSet(handlers, setOf(held)), interval)
+		withWork := slices.Concat(due, held)
+		due, pausesErr := b.store.omitPaused(ctx, withWork)
+		held = itemsNotInSet(withWork, setOf(due))
+		err = cmp.Or(err, pausesErr)
 		if err != nil && ctx.Err() == nil {
 			b.store.cfg.Logger.Warn("outbox: failed to poll for due deliveries", "error", err)
 		}
