@@ -28,7 +28,9 @@ var backlogGauges = []gauge[backlogStats]{
 	{"mongostore.leased", "{item}", "Number of executions or outbox deliveries leased to a worker.", func(b backlogStats) float64 { return float64(b.leasedCount) }},
 	{"mongostore.long_running", "{item}", "Number of executions or outbox deliveries whose handler has run for StuckAfter or longer.", func(b backlogStats) float64 { return float64(b.longRunningCount) }},
 	{"mongostore.backing_off", "{item}", "Number of executions or outbox deliveries waiting for a retry after a handler error.", func(b backlogStats) float64 { return float64(b.backingOffCount) }},
-	{"mongostore.paused", "{item}", "Number of paused executions, or of pending outbox deliveries whose handler is paused.", func(b backlogStats) float64 { return float64(b.pausedCount) }},
+	{"mongostore.paused", "{item}", "Number of paused executions, or of paused pending deliveries.", func(b backlogStats) float64 {
+		return float64(b.pausedCount)
+	}},
 	{"mongostore.dead", "{item}", "Number of dead-lettered entries or outbox deliveries.", func(b backlogStats) float64 { return float64(b.deadLetterCount) }},
 	{"mongostore.oldest_due.age", "s", "Time that the oldest due execution or outbox delivery has waited.", backlogStats.oldestDueAgeSeconds},
 	{"mongostore.oldest_failure.age", "s", "Longest time that an entry or outbox delivery has been failing.", func(b backlogStats) float64 {

@@ -27,7 +27,7 @@ type StuckOptions struct {
 
 // Stuck returns one page of unfinished deliveries that have failed before or whose handler is taking too long
 // (see Delivery.RunningSince), longest stuck first. Each blocks the later deliveries of its key. A delivery
-// held by a crashed process appears once another process takes it over. Of a paused handler, only the calls that are taking too long appear.
+// held by a crashed process appears once another process takes it over. Of a paused handler, only the slow calls appear.
 //
 // The cost of a page is proportional to its size, plus the failed deliveries of paused handlers. A delivery that stays stuck throughout
 // the listing appears exactly once, except that a long-running first attempt moves to the end when it fails. Returns ErrInvalid
