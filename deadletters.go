@@ -102,7 +102,8 @@ func (s *Store) deadLetterMalformedEntries(ctx context.Context, l *Lease, malfor
 // Requeue makes dead-lettered entries pending again, each at its original position in its execution: an event
 // is delivered before events with higher sequence numbers. If a timer's path has been armed again, the newer
 // timer is kept. Attempts restart at 1. Entries that are not dead letters are ignored, and malformed entries
-// stay dead letters. The order of the arguments does not matter.
+// stay dead letters. The order of the arguments does not matter, but pass an execution's dead letters in one call: Requeue
+// moves only the given ones, which overtake any that stay dead.
 //
 // Requeue takes one round trip per entry, and returns the number of entries moved. If the server's reply is
 // lost, an entry is counted if it turns out to be pending again.
@@ -130,10 +131,7 @@ func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.
 	if ctx, err = rejectTransaction(ctx); err != nil {
 		return 0, err
 	}
-	rank := [...]int{document.Spawns: 0, document.Outbox: 1, document.Timers: 2}
-	slices.SortStableFunc(keys, func(a, b entryKey) int {
-		return cmp.Or(cmp.Compare(rank[a.Kind], rank[b.Kind]), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.At, b.At))
-	})
+	slices.SortStableFunc(keys, compareDeliveryOrder)
 	for _, key := range keys {
 		changed, err := change(ctx, key)
 		if changed {
@@ -144,6 +142,11 @@ func applyToEachEntry(ctx context.Context, entries []Entry, change func(context.
 		}
 	}
 	return count, nil
+}
+
+func compareDeliveryOrder(a, b entryKey) int {
+	rank := [...]int{document.Spawns: 0, document.Outbox: 1, document.Timers: 2}
+	return cmp.Or(cmp.Compare(rank[a.Kind], rank[b.Kind]), cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.At, b.At))
 }
 
 func (s *Store) requeueDeadLetter(ctx context.Context, k entryKey) (moved bool, err error) {

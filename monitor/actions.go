@@ -36,7 +36,7 @@ var formActions = map[string]formAction{
 	"resume":    {(*monitor).requireExecutionStoreReady, changeExecutions("resumed", (*admin.Executions).Resume), nil},
 	"repair":    {(*monitor).requireExecutionStoreReady, (*monitor).repairExecution, (*monitor).describeRepair},
 
-	"requeue deliveries":   {(*monitor).requireOutboxStoreReady, changeDeliveries("requeued", (*admin.Deliveries).Requeue), nil},
+	"requeue deliveries":   {(*monitor).requireOutboxStoreReady, (*monitor).requeueDeliveries, nil},
 	"give up a delivery":   {(*monitor).requireOutboxStoreReady, (*monitor).deadLetterDeliveries, nil},
 	"discard deliveries":   {(*monitor).requireOutboxStoreReady, discardDeliveries, (*monitor).describeDiscardDeliveries},
 	"retry deliveries":     {(*monitor).requireOutboxStoreReady, changeDeliveries("retried", (*admin.Deliveries).RetryNow), nil},

@@ -16,6 +16,19 @@ func changeDeliveries(verb string, change func(*admin.Deliveries, context.Contex
 	}
 }
 
+func (m *monitor) requeueDeliveries(r *pageRequest, selected []string) (string, error) {
+	ids := selectedIDs(selected)
+	earlier, err := m.outboxStore.EarlierDeadLetters(r.ctx, ids)
+	if err != nil {
+		return "", err
+	}
+	for _, d := range earlier {
+		ids = append(ids, d.ID)
+	}
+	n, err := m.outboxStore.Requeue(r.ctx, ids...)
+	return requeueSummary(n, len(earlier)), err
+}
+
 var discardDeliveries = changeDeliveries("discarded", (*admin.Deliveries).Discard)
 
 func (m *monitor) describeDiscardDeliveries(r *pageRequest, selected []string) (*confirmationPage, error) {

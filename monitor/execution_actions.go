@@ -18,8 +18,12 @@ func (m *monitor) requeueEntries(r *pageRequest, selected []string) (string, err
 	if err != nil {
 		return "", err
 	}
-	n, err := m.executionStore.Requeue(r.ctx, entries...)
-	return fmt.Sprintf("requeued %d", n), err
+	earlier, err := m.executionStore.EarlierDeadLetters(r.ctx, entries)
+	if err != nil {
+		return "", err
+	}
+	n, err := m.executionStore.Requeue(r.ctx, append(entries, earlier...)...)
+	return requeueSummary(n, len(earlier)), err
 }
 
 func (m *monitor) deadLetterEntries(r *pageRequest, selected []string) (string, error) {

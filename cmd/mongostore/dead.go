@@ -54,6 +54,8 @@ var requeueCmd = subcommand{
 	defineFlags:  requeueCommand,
 	changesData:  true,
 	summary:      "requeue dead letters for delivery, selected by ID or by cause",
+	help: "  To keep the order, the earlier dead letters of the same execution, or of the\n" +
+		"  same handler and key, are requeued too.\n",
 }
 
 func requeueCommand(flags *flag.FlagSet) commandFunc {
@@ -63,13 +65,52 @@ func requeueCommand(flags *flag.FlagSet) commandFunc {
 		if err != nil {
 			return err
 		}
-		sortInDeliveryOrder(found.letters) // requeue in delivery order, or a worker could deliver a later event before an earlier one is requeued
-		c := a.changeDeadLetters(found.letters, store.requeue,
+		earlier, err := store.earlierDeadLetters(ctx, found.letters)
+		if err != nil {
+			return err
+		}
+		sortInDeliveryOrder(earlier)
+		letters := slices.Concat(found.letters, earlier)
+		sortInDeliveryOrder(letters) // or a worker could deliver a later event before an earlier one is requeued
+		c := a.changeDeadLetters(letters, store.requeue,
 			"not requeued (malformed, or changed by another process; "+a.suggest("discard")+" removes malformed ones)")
-		c.effectDescription = "be requeued, with the attempt count reset"
+		c.effectDescription = "be requeued, with the attempt count reset" + describeEarlierDeadLetters(earlier)
+		c.earlierIDs = idsOf(earlier)
 		c.successHint = "Run `" + a.storeCommand("watch") + "` to confirm that PENDING falls and DEAD does not rise.\n"
 		return a.applyChange(ctx, c)
 	}
+}
+
+// describeEarlierDeadLetters continues the sentence of a preview. It names only the first few, and -json lists all.
+func describeEarlierDeadLetters(earlier []pendingOrDeadEntry) string {
+	const maxNamed = 10
+	if len(earlier) == 0 {
+		return ""
+	}
+	text := "; to keep the order, that includes " + pluralize(len(earlier), "earlier dead letter", "earlier dead letters") + ":"
+	for _, e := range earlier[:min(len(earlier), maxNamed)] {
+		text += " " + shellQuoteID(e.ID)
+	}
+	if len(earlier) > maxNamed {
+		text += " and others, which -json lists"
+	}
+	return text
+}
+
+func (x *executionBackend) earlierDeadLetters(ctx context.Context, selected []pendingOrDeadEntry) (all []pendingOrDeadEntry, _ error) {
+	earlier, err := x.EarlierDeadLetters(ctx, storeEntriesOf(selected))
+	for _, e := range earlier {
+		all = append(all, newEntry(e, 0))
+	}
+	return all, err
+}
+
+func (d *outboxBackend) earlierDeadLetters(ctx context.Context, selected []pendingOrDeadEntry) (all []pendingOrDeadEntry, _ error) {
+	earlier, err := d.EarlierDeadLetters(ctx, idsOf(selected))
+	for _, delivery := range earlier {
+		all = append(all, entryFromDelivery(delivery))
+	}
+	return all, err
 }
 
 // deadLetterSelection holds the flags with which requeue and discard select dead letters.

@@ -51,6 +51,9 @@ type executionQueries interface {
 	AddStuckPayloads(ctx context.Context, rows []mongostore.Stuck) error
 	AddDeadLetterPayloads(ctx context.Context, rows []mongostore.DeadLetter) error
 
+	// For a requeue that keeps the order; see deadletters_earlier.go.
+	EarlierDeadLetters(ctx context.Context, entries []mongostore.Entry) ([]mongostore.Entry, error)
+
 	// For the restore of a backup.
 	PauseAfterRestore(ctx context.Context, id string) (bool, error)
 	ResumeAfterRestore(ctx context.Context, id string) (bool, error)
@@ -72,6 +75,7 @@ type deliveryQueries interface {
 	Active(ctx context.Context, handler string, limit int) (ActiveCounts, error)
 	Waiting(ctx context.Context, handler, key string, limit int) (int, error)
 	Dead(ctx context.Context, limit int) (byHandler map[string]int, total int, err error)
+	EarlierDeadLetters(ctx context.Context, deliveryIDs []string) ([]outbox.Delivery, error)
 	KeyQueues(ctx context.Context, after string, limit int) ([]outbox.Delivery, error)
 	Head(ctx context.Context, handler, key string) (*outbox.Delivery, error)
 	Rows(ctx context.Context, opts outbox.ListOptions) (*outbox.Page, error)

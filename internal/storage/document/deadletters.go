@@ -172,6 +172,14 @@ func (r *Rules) Requeue(k Key, now float64) (conditions bson.D, stages bson.A) {
 	return conditions, append(stages, r.updateBackoffAndDueAtStages(now)...)
 }
 
+// CanRequeue reports whether a stored dead letter, whose entry is k, meets the conditions that Requeue puts on it.
+func CanRequeue(letter bson.Raw, k Key) bool {
+	kind, _ := letter.Lookup("kind").StringValueOK()
+	damaged := letter.Lookup("damaged").Type
+	hasEntry := k.Kind == Timers || letter.Lookup("entry").Type == bson.TypeEmbeddedDocument
+	return kind == k.Kind.Name() && (damaged == 0 || damaged == bson.TypeNull) && hasEntry
+}
+
 func resetAttemptCount(entryID any) bson.E {
 	reset := op("$mergeObjects", bson.A{"$lease", op("head", idMatchingNoEntry)})
 	return e("lease", cond(compare("$lease.head", "$eq", entryID), reset, ifNull("$lease", removeField)))
