@@ -100,6 +100,9 @@ func (m *monitor) noticeFor(done string) notice {
 	if strings.HasPrefix(done, outcomesSummaryPrefix) && m.runs != nil {
 		return outcomesNotice(done)
 	}
+	if summary, count, ok := strings.Cut(done, earlierSummarySeparator); ok {
+		return withEarlierDeadLetters(m.noticeFor(summary), count)
+	}
 	done, isAboutOutbox := strings.CutPrefix(done, outboxSummaryPrefix)
 	space := strings.LastIndex(done, " ")
 	parts, known := countedNotices[done[:max(space, 0)]]

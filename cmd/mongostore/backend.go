@@ -31,6 +31,8 @@ type backend interface {
 	// ID but the wrong status, they return that delivery along with the error.
 	findDeadLetter(ctx context.Context, id string) (pendingOrDeadEntry, error)
 	findPendingEntry(ctx context.Context, id string) (pendingOrDeadEntry, error)
+	// earlierDeadLetters returns the dead letters that must be requeued with the selected ones to keep the order.
+	earlierDeadLetters(ctx context.Context, selected []pendingOrDeadEntry) ([]pendingOrDeadEntry, error)
 	requeue(ctx context.Context, some []pendingOrDeadEntry) (int, error)
 	discard(ctx context.Context, some []pendingOrDeadEntry) (int, error)
 	// explainMissingEntry improves the error of a lookup if id names an execution or an event instead of an entry.

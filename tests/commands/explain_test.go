@@ -12,6 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -136,7 +137,12 @@ func checkQueryCosts(t *testing.T, opts *options.ClientOptions) {
 	}
 	queries = append(queries, query{"Purge's query for running parents", purgeKeepingChildren, 1})
 	queries = append(queries, query{"Purge's query", purge, 0}, query{"Purge's query for parents", purge, 1}, query{"Purge's counters", purge, 3}, query{"Purge's next query", purge, 4})
-	queries = append(queries, query{"DeadLetters", deadLetters, 0})
+	earlierDeadLetters := func() error {
+		selected := []mongostore.Entry{mongostore.OutboxEntry{ExecutionID: "x-00000"}, mongostore.OutboxEntry{ExecutionID: "x-00100"}}
+		_, err := admin.ForStore(store).EarlierDeadLetters(ctx, selected)
+		return err
+	}
+	queries = append(queries, query{"DeadLetters", deadLetters, 0}, query{"EarlierDeadLetters", earlierDeadLetters, 0})
 	stuck := func() error { _, err := store.Stuck(ctx, mongostore.StuckOptions{Limit: 10}); return err }
 	secondPage := func() error {
 		filter := mongostore.ListOptions{Limit: 10, IDPrefix: "x-02"}
