@@ -306,6 +306,18 @@ func outboxMethods() []methodCase {
 			}
 			return err
 		}},
+		{name: "outbox: PauseHandler", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
+			_, err := s.events.PauseHandler(ctx, "h", "")
+			return err
+		}},
+		{name: "outbox: ResumeHandler", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
+			_, err := s.events.ResumeHandler(ctx, "h")
+			return err
+		}},
+		{name: "outbox: PausedHandlers", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
+			_, err := s.events.PausedHandlers(ctx)
+			return err
+		}},
 		{name: "outbox: RetireHandler", prepare: appended, call: func(ctx context.Context, s stores, _ any) error {
 			_, err := s.events.RetireHandler(ctx, "h")
 			return err
