@@ -20,7 +20,8 @@ type Period struct {
 	Number int
 	// StartedAt and EndedAt are by Config.Clock. StartedAt may be rounded down to a whole second.
 	StartedAt, EndedAt time.Time
-	// EndedBy is "ContinueAsNew", "Rerun" or "Rewind". Status is DONE, FAILED or CANCELLED if the run had finished by then, and else empty.
+	// EndedBy is "ContinueAsNew", "Rerun", "Rewind" or "Redo". Status is DONE, FAILED or CANCELLED if the run had finished by then, and
+	// else empty.
 	EndedBy, Status string
 }
 
@@ -88,7 +89,7 @@ const (
 // list: at most maxKeptPeriods, of which ContinueAsNew has ended at most maxContinued. The generations of the others go to r.Orphans, so
 // that their checkpoints are deleted.
 //
-// A rerun or a rewind passes maxKeptPeriods, because its caller, such as the mongostore command, may lack the workers' KeepPeriods.
+// A rerun, rewind or redo passes maxKeptPeriods, because its caller, such as the mongostore command, may lack the workers' KeepPeriods.
 func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints, maxContinued int, now time.Time) {
 	period := runformat.EndedPeriod{
 		Number: r.PeriodNumber(), Generation: r.Generation, Next: next, StartedAt: r.periodStartedAt().UTC(), EndedAt: now,

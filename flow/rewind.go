@@ -132,18 +132,21 @@ func isWaitName(name string) bool {
 	return kind == runformat.SleepKind || kind == runformat.SignalKind || kind == runformat.SelectKind
 }
 
-func (w *rewind) selectSignals() error {
-	w.signals = slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
+// signalsAfterDrop returns the unread signals and those that the dropped checkpoints have read, in their original order. It leaves out the
+// signal of w.from. A signal without a send time stays without one, because the time of its checkpoint could make it late.
+func (w *rewind) signalsAfterDrop() []signal {
+	signals := slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
 	for _, cp := range w.dropped {
-		if cp.Kind != runlog.KindSignal {
-			continue
-		}
-		name := runformat.ParseCall(cp.Name).Name
-		if cp != w.from {
-			w.signals = append(w.signals, signal{Number: cp.Signal, Name: name, Payload: cp.Data, At: cmp.Or(cp.SentAt, cp.At)})
+		if cp.Kind == runlog.KindSignal && cp != w.from {
+			signals = append(signals, signal{Number: cp.Signal, Name: runformat.ParseCall(cp.Name).Name, Payload: cp.Data, At: cp.SentAt})
 		}
 	}
-	slices.SortFunc(w.signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
+	slices.SortFunc(signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
+	return signals
+}
+
+func (w *rewind) selectSignals() error {
+	w.signals = w.signalsAfterDrop()
 	if !areWithinSignalLimits(w.signals, 2) {
 		return fmt.Errorf("%w: run %q cannot hold the dropped ones; rewind to a later checkpoint", ErrTooManySignals, w.run.ID)
 	}
@@ -216,7 +219,7 @@ func (w *rewind) resetState(r *run, next bson.ObjectID) {
 		ValidIn: next, At: w.now(), From: w.args.Call, Except: w.args.Except, Earlier: old.generations(), KeysIn: next,
 		NextSeq: w.kept.LastSeq + 1, Dropped: dropped,
 	}
-	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.Stream.Generation} {
+	for _, validIn := range []*bson.ObjectID{&r.FirstOptions.ValidIn, &r.Cancelled.ValidIn, &r.Redone.ValidIn, &r.Stream.Generation} {
 		if *validIn == old.Generation {
 			*validIn = next
 		}
@@ -389,7 +392,7 @@ func (w *rewind) readChildren(ctx context.Context, parent *descendant, queues []
 		}
 		for _, row := range rows {
 			r := new(run)
-			switch err := q.runs.Load(ctx, row.ID, r); {
+			switch err := q.leases.LoadCurrent(ctx, row.ID, r); { // a stale read could show a failed action that has since been resumed
 			case errors.Is(err, mongostore.ErrNotFound):
 			case err != nil:
 				return nil, err
@@ -445,9 +448,7 @@ func (q *queue) mayStillExecute(ctx context.Context, r *run) (isLeased bool, err
 // refuses to keep a child whose result is lost, because the run would wait for it forever.
 func (w *rewind) checkChildren() error {
 	const refusal = "the descendant %q %s; keep %q as an exception, rewind to a later checkpoint, or start a new run"
-	exists := map[[2]string]bool{} // by the IDs of the parent and the child
 	for _, d := range w.deleted {
-		exists[[2]string{d.ParentID, d.ID}] = true
 		actions := runlog.NewHistory(d.generationID(), d.stored).Actions(d.Status, &d.GenerationState)
 		if slices.ContainsFunc(actions, func(a runlog.Action) bool { return a.State != runformat.ActionFailed }) {
 			return refuse(refusal, d.ID, "has an action that may have succeeded", d.start)
@@ -455,18 +456,31 @@ func (w *rewind) checkChildren() error {
 			return refuse(refusal, d.ID, "has continued as new, so its earlier effects are unknown", d.start)
 		}
 	}
-	for _, parent := range append([]*descendant{{run: *w.run, stored: w.dropped}}, w.deleted...) {
-		for _, cp := range parent.stored {
-			if id, ok := cp.StartedChild(); ok && !exists[[2]string{parent.ID, id}] {
-				return refuse(refusal, id, "was deleted or may not be read, so its effects are unknown", cmp.Or(parent.start, cp.Name))
-			}
-		}
+	if id, start := w.findMissingDescendant(); id != "" {
+		return refuse(refusal, id, "was deleted or may not be read, so its effects are unknown", start)
 	}
 	if lost := w.run.unfinishedChildren(slices.Collect(maps.Values(w.kept.All()))); len(lost) > 0 {
 		return refuse("%q has no result, and the child was deleted, may not be read or is being resumed; resume the run, or start a new one",
 			lost[0].Name)
 	}
 	return nil
+}
+
+// findMissingDescendant returns the ID of a descendant whose start is dropped, but that planDescendants has not found, or else "". start is
+// as in descendant.
+func (w *rewind) findMissingDescendant() (id, start string) {
+	exists := map[[2]string]bool{} // by the IDs of the parent and the child
+	for _, d := range w.deleted {
+		exists[[2]string{d.ParentID, d.ID}] = true
+	}
+	for _, parent := range append([]*descendant{{run: *w.run, stored: w.dropped}}, w.deleted...) {
+		for _, cp := range parent.stored {
+			if id, ok := cp.StartedChild(); ok && !exists[[2]string{parent.ID, id}] {
+				return id, cmp.Or(parent.start, cp.Name)
+			}
+		}
+	}
+	return "", ""
 }
 
 // deleteDescendants deletes children before their parents, so that a repeated call still finds the rest.

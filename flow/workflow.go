@@ -208,10 +208,10 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 func (r *run) knowsFirstInput() bool {
 	_, _, areKnown := r.firstArguments()
 	mayHaveBeenDone := r.Status == runformat.Done || len(r.generations()) > 1
-	beganByRerun := slices.ContainsFunc(r.EndedPeriods, func(p runformat.EndedPeriod) bool {
-		return p.EndedBy == runformat.EndedByRerun && p.Next == r.generations()[0]
+	beganAgain := slices.ContainsFunc(r.EndedPeriods, func(p runformat.EndedPeriod) bool {
+		return (p.EndedBy == runformat.EndedByRerun || p.EndedBy == runformat.EndedByRedo) && p.Next == r.generations()[0]
 	})
-	return areKnown && (r.Restarts == 0 || r.FirstInput.Size() > 0 || !mayHaveBeenDone || beganByRerun)
+	return areKnown && (r.Restarts == 0 || r.FirstInput.Size() > 0 || !mayHaveBeenDone || beganAgain)
 }
 
 // prepareRun checks the arguments of Start, and returns a run that is not stored yet.

@@ -18,6 +18,9 @@ func (s *Streams) AfterRewind(ctx context.Context, g GenerationID, old runformat
 	err := w.readLogEnd(ctx) // otherwise the next generation would never discard the items that a crashed process has written
 	for _, cp := range slices.Backward(dropped) {
 		step := runformat.ParseCall(cp.Name).Name
+		if cp.Role == runformat.UndoRole { // an undo emits under its whole name
+			step = cp.Name
+		}
 		if _, isKnown := w.state.Unresolved[step]; !isKnown && cp.StreamAttempt != 0 {
 			w.state.Unresolved = withKey(w.state.Unresolved, step, cp.StreamAttempt)
 		}

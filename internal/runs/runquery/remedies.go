@@ -201,6 +201,12 @@ type Control interface {
 	Preview(ctx context.Context, repair Repair) (Preview, error)
 	// Repair rewinds a run or resolves a step. It returns a Refusal if token is neither empty nor the current Preview.Token.
 	Repair(ctx context.Context, repair Repair, token string) error
+	// PlanRedo says what flow.Engine.Redo would do, and writes nothing. A refusal is a plan, and not an error. Returns ErrNotFound if the run
+	// does not exist.
+	PlanRedo(ctx context.Context, id string) (RedoPlan, error)
+	// RedoAsPlanned redoes a run, if it still has the failure that the plan saw. It needs only the plan's Kind and Version. Returns a Refusal,
+	// which matches mongostore.ErrConflict, if the run has changed since or the redo is refused.
+	RedoAsPlanned(ctx context.Context, id string, plan RedoPlan) error
 	// Backdate sets the send time of a run's stored signals with the given name to at. It skips the signals that were sent before at.
 	Backdate(ctx context.Context, id, name string, at time.Time) error
 	// CheckSnapshot returns ErrDamaged if an engine cannot decode a run's snapshot.

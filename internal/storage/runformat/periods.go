@@ -32,6 +32,7 @@ const (
 	EndedByContinue = "ContinueAsNew"
 	EndedByRerun    = "Rerun"
 	EndedByRewind   = "Rewind"
+	EndedByRedo     = "Redo"
 )
 
 // PeriodNumber returns the number of the run's current period (generation), counted from 1. An ended period may be missing

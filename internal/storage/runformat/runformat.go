@@ -7,7 +7,7 @@
 // patterns.go depend. The comments use these terms, and name functions of package flow:
 //   - A call is a step, a sleep or another wait of the workflow function. A checkpoint stores the outcome of one call.
 //   - An activation is one execution of the workflow function by an engine, until the run is suspended or finished.
-//   - A generation is a part of a run's life with its own checkpoints. A start, Rerun, Rewind or ContinueAsNew begins a new one.
+//   - A generation is a part of a run's life with its own checkpoints. A start, Rerun, Rewind, Redo or ContinueAsNew begins a new one.
 //   - An older run was stored before a field or a rule existed. It may lack the field, or have an outdated value in it.
 package runformat
 
@@ -74,7 +74,7 @@ type State struct {
 	Ticket         Ticket            `json:"ticket,omitzero"`           // from StartOptions
 	Tickets        []IssuedTicket    `json:"tickets,omitzero"`          // not nil once the run has had a ticket
 	AncestorLimits []string          `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
-	Restarts       int64             `json:"restarts,omitempty"`        // counts reruns and ContinueAsNew
+	Restarts       int64             `json:"restarts,omitempty"`        // counts reruns, redos and ContinueAsNew
 	StartAt        time.Time         `json:"start_at,omitzero"`         // the end of the run's delay
 	Timeout        time.Duration     `json:"timeout,omitempty"`         // from StartOptions
 	Deadline       time.Time         `json:"deadline,omitzero"`         // zero until the run may begin
@@ -89,6 +89,7 @@ type State struct {
 	Requests   []Request    `json:"requests,omitempty"`  // a request moves to the end when it is answered
 	Rewound    Rewind       `json:"rewound,omitzero"`    // read it with CurrentRewind
 	Exceptions Exceptions   `json:"exceptions,omitzero"` // read it with CurrentExceptions
+	Redone     Redo         `json:"redone,omitzero"`     // read it with CurrentRedo
 
 	EndedPeriods []EndedPeriod   `json:"ended_periods,omitempty"` // oldest first
 	Orphans      []bson.ObjectID `json:"orphans,omitempty"`       // dropped generations whose documents may still exist

@@ -1,0 +1,77 @@
+package flow
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// A run that begins again has all its signals from the start, although they first arrived one by one. run.Redone keeps that from changing
+// the run's path: a Select chooses the same signal again, and a signal that was read does not hold an earlier wait as unexpected.
+
+// collectSignals sets d.signals to the read and the unread signals of the failed period.
+func (d *redo) collectSignals() error {
+	d.signals = d.signalsAfterDrop()
+	for i := range d.signals {
+		d.signals[i].AfterCancel = false
+	}
+	if !areWithinSignalLimits(d.signals, 2) {
+		return refuse("run %q cannot hold the %d signals that it has received; %s", d.run.ID, len(d.signals), otherRemedy)
+	}
+	return nil
+}
+
+// record returns the value of run.Redone for the generation next. It includes the earlier record, because the failed period may have ended
+// before it reached the waits of its predecessor.
+func (d *redo) record(next bson.ObjectID) runformat.Redo {
+	earlier := d.run.CurrentRedo()
+	expected := slices.Clone(earlier.Expected)
+	choices := maps.Clone(earlier.Choices)
+	for _, cp := range d.stored {
+		if cp.Kind == runlog.KindSignal {
+			expected = append(expected, runformat.ParseCall(cp.Name).Name)
+		} else if name := chosenSignal(cp); name != "" {
+			expected = append(expected, name)
+			choices = withKey(choices, cp.Name, name)
+		}
+	}
+	slices.Sort(expected)
+	return runformat.Redo{ValidIn: next, Count: earlier.Count + 1, Expected: slices.Compact(expected), Choices: choices}
+}
+
+// chosenSignal returns the name of a signal if cp belongs to a Select that has chosen one, and otherwise "".
+func chosenSignal(cp *checkpoint) string {
+	var winner string
+	if runformat.ParseCall(cp.Name).Kind != runformat.SelectKind || json.Unmarshal([]byte(cp.Data.JSON), &winner) != nil {
+		return ""
+	}
+	if name, isSignal := strings.CutPrefix(winner, runformat.SignalKind.Call("")); isSignal {
+		return name
+	}
+	return ""
+}
+
+// sourcesByPriority returns the sources of w in the order in which they win. A signal that w has chosen before a redo comes first.
+func (r *run) sourcesByPriority(w waitCall) []source {
+	sources := w.allSources()
+	chosen, hasChosen := r.CurrentRedo().Choices[w.name]
+	if !hasChosen {
+		return sources
+	}
+	i := slices.IndexFunc(sources, func(s source) bool { return s.signalName == chosen })
+	if i < 0 {
+		return sources
+	}
+	return slices.Concat(sources[i:i+1], sources[:i], sources[i+1:])
+}
+
+// wasExpectedBeforeRedo reports whether a period that r repeats has read or chosen a signal with the name of s.
+func (r *run) wasExpectedBeforeRedo(s signal) bool {
+	return slices.Contains(r.CurrentRedo().Expected, s.Name)
+}
