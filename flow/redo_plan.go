@@ -52,12 +52,16 @@ func (e *Engine) checkRedoTarget(ctx context.Context, r *run) error {
 		return refuse("run %q belongs to a schedule; redo the runs that it has started, or restart the schedule", r.ID)
 	case !runformat.IsFinished(r.Status):
 		return refuse("run %q is %s, and has not failed; if it is stuck, resume it", r.ID, r.Status)
-	case r.Status != runformat.Failed && (r.Status != runformat.Cancelled || !r.TimedOut):
+	case !r.hasFailedOrTimedOut():
 		return refuse("run %q is %s, and has not failed; to repeat its work, start a new run", r.ID, r.Status)
 	case r.ParentID != "":
 		return e.refuseChild(ctx, r)
 	}
 	return nil
+}
+
+func (r *run) hasFailedOrTimedOut() bool {
+	return r.Status == runformat.Failed || r.Status == runformat.Cancelled && r.TimedOut
 }
 
 // refuseChild returns a refusal that names the top-level run above child.

@@ -23,7 +23,7 @@ func (r *run) setFailedCalls(calls []stepOrChildRef) {
 	}
 }
 
-// failedCalls returns the calls that Resume would retry.
+// failedCalls returns the calls that Resume would retry. It returns nil if Resume cannot reopen the run.
 func (r *run) failedCalls() []stepOrChildRef {
 	return runformat.FailedCalls(r.Status, r.Outcome, r.FailedSteps, r.Failure)
 }
@@ -34,13 +34,15 @@ func (r *run) failedCalls() []stepOrChildRef {
 // If a step has succeeded with a result that cannot be stored, Resume executes it again with the same idempotency key. A cancellation then
 // does not skip the step, and a failure that would end its retries blocks the run again.
 //
-// Resume also reopens a FAILED run and retries its failed steps and children, with a new count of attempts and the same idempotency keys.
-// All other results are kept. A run must not repeat work that it has already undone. So the function must have returned the *StepError of
-// the failed calls, wrapped or not, without making another call. The run must also have had no open action, and must have cancelled no
-// attached child. The same applies to each failed child. See docs/flow-reference.md#resume.
+// Resume also reopens a FAILED run, and calls its function again. It retries the steps and children whose failure the function has returned
+// without making another call, with a new count of attempts and the same idempotency keys. All other results are kept. If the function has
+// returned an error of its own, Resume retries each failed step or child that was the last call of its branch.
 //
-// Returns ErrFinished if the run has finished and cannot be reopened, and ErrNotFound if it does not exist. Returns ErrInvalid if id is
-// invalid or ctx has an open transaction.
+// A run must not rely on work that it has undone. So it must have undone no action, and cancelled no child. After an error of its own, no
+// other call may have failed, timed out or been cancelled. The same applies to each failed child. See docs/flow-reference.md#resume.
+//
+// Returns ErrFinished if the run has finished and cannot be reopened; Redo can begin a FAILED run again. Returns ErrNotFound if the run
+// does not exist, and ErrInvalid if id is invalid or ctx has an open transaction.
 func (e *Engine) Resume(ctx context.Context, id string) error {
 	ctx, err := validateIDAndContext(ctx, id)
 	if err != nil {
@@ -136,11 +138,21 @@ func (e *Engine) resumeParentOf(ctx context.Context, child *run) error {
 	case parent.hasStarted(child) && slices.ContainsFunc(parent.failedCalls(), isChild):
 		return e.resumeFinished(ctx, q, parent)
 	}
-	return fmt.Errorf("%w, and can be resumed only once its parent %q has ended with its error", child.finishedError(), child.ParentID)
+	return fmt.Errorf("%w, and can be resumed only once its parent %q has ended with its error; %s",
+		child.finishedError(), child.ParentID, redoTopLevelRemedy)
 }
 
+const redoTopLevelRemedy = "if its top-level run has failed, begin that again with Engine.Redo or `mongostore redo`"
+
 func (r *run) notResumableError() error {
-	return fmt.Errorf("%w, and only a run that ended with a failed step can be resumed, unless it had open actions", r.finishedError())
+	const reason = "cannot be resumed, because it may have undone work, or has timed out or was terminated"
+	switch {
+	case r.ParentID != "" && r.Status != runformat.Done:
+		return fmt.Errorf("%w, and %s; %s", r.finishedError(), reason, redoTopLevelRemedy)
+	case r.hasFailedOrTimedOut():
+		return fmt.Errorf("%w, and %s; begin it again with Engine.Redo or `mongostore redo`", r.finishedError(), reason)
+	}
+	return fmt.Errorf("%w, and only a FAILED run can be resumed", r.finishedError())
 }
 
 // checkResumable returns ErrFinished unless the finished run and all its failed descendants can be reopened.

@@ -277,7 +277,11 @@ func (w *rewind) checkActionStates() error {
 		step := runformat.StepCall(action.Step, r.Resumes[action.Step])
 		switch isOpen := action.State == runformat.ActionOpen; {
 		case r.IsUndoing(), action.State == runformat.ActionUndone:
-			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and start a new run", r.ID)
+			remedy := "once the run has ended, begin it again with Engine.Redo or `mongostore redo`"
+			if r.Cancel && !r.TimedOut { // Redo would refuse it too
+				remedy = "start a new run"
+			}
+			return refuse("run %q has begun to undo its actions; resolve any undo that keeps failing, and %s", r.ID, remedy)
 		case isOpen && runformat.IsFinished(r.Status) && (r.Status != runformat.Done || w.history.Get(step) == nil):
 			return refuse("run %q has ended with the action %q open, and may have begun its undo; check that, and start a new run", r.ID, step)
 		case w.history.Get(step) == nil:
@@ -644,7 +648,9 @@ func (r *run) unfinishedCalls(h *runlog.History) []string {
 		names = append(names, attempt.Name)
 	}
 	for step, resumes := range r.Resumes {
-		names = append(names, runformat.StepCall(step, resumes))
+		if step != runformat.NoStep {
+			names = append(names, runformat.StepCall(step, resumes))
+		}
 	}
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return h.Get(name) != nil })

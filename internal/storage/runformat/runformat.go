@@ -254,6 +254,10 @@ type FailedCall struct {
 	Queue string `json:"queue,omitempty"` // of the child
 }
 
+// NoStep is the only failed step of a run that Resume can reopen without retrying a call, because the workflow function has returned an
+// error of its own. No real step has this name. Resume counts it in Resumes like any other, so WasResumed covers such a run too.
+const NoStep = ""
+
 // Failure lists the calls that Resume would retry, for a run that has a parent or a failed child. Such a run leaves FailedSteps
 // empty.
 type Failure struct {
