@@ -607,15 +607,16 @@ func (a *activation) createChild(q *queue, child *run) (*run, error) {
 
 // isLeftover reports whether child was started by a deleted run that had this run's ID. Each restart of a run raises Restarts, and only a
 // deletion resets it. So this run's earlier generations all had a lower Restarts. If another generation with an equal or higher one has
-// started child, that generation belongs to a deleted run.
+// started child, that generation belongs to a deleted run. A child of a period that Redo repeats counts as a leftover too, so that a
+// child whose ID is not from ChildID can run again.
 //
 // An older child has the count only in the suffix that ChildID appends. A run without StartedAt has no count at all, so none of its
 // children counts as a leftover.
 func (a *activation) isLeftover(child *run) bool {
 	r := a.initial
 	link := child.Parent
-	return child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation &&
-		!r.StartedAt.IsZero() && (link.Restarts >= r.Restarts || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
+	return child.ParentID == r.ID && link.Queue == a.name && link.Generation != r.Generation && !r.StartedAt.IsZero() &&
+		(link.Restarts >= r.Restarts-r.CurrentRedo().Count || strings.HasSuffix(child.ID, fmt.Sprint("~", r.Restarts)))
 }
 
 // deleteLeftover deletes child, unless it has changed since it was loaded. An error ends the activation, which the relay then retries.

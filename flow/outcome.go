@@ -58,6 +58,9 @@ func (o *outcome) cancel() {
 // resumableCalls returns the failed steps and children in err, for Resume to retry. It returns nil if the function has made another call
 // after such a failure. That call may have undone earlier work, on which a retry would then rely.
 func (c *Context) resumableCalls(err error) (calls []stepOrChildRef) {
+	if _, hasFailedCall := errors.AsType[*StepError](err); !hasFailedCall {
+		return c.resumableCallsAfterOwnError()
+	}
 	for _, cause := range rootCauses(err) {
 		failure, ok := cause.(*StepError)
 		if !ok {

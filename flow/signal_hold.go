@@ -135,7 +135,7 @@ func (st *signalState) findUnexpected(r *run, isLate func(time.Time) bool, isCan
 	defer a.stateMu.Unlock()
 	i := slices.IndexFunc(r.Signals, func(s signal) bool {
 		isTimely := !isLate(s.At) && (!isCancel || r.precedesCancellation(s))
-		return !st.isExpected[s.Name] && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s)
+		return !st.isExpected[s.Name] && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s) && !r.wasExpectedBeforeRedo(s)
 	})
 	if i < 0 || r.holdsSchedule() {
 		return nil

@@ -201,7 +201,7 @@ func (c *Context) checkWait(w waitCall, state callState, isNew bool) (_ *checkpo
 // sources after that signal must not win, or a malformed "reject" would lose to "approve".
 func (c *Context) checkSources(r *run, w waitCall, isLate func(time.Time) bool) (*checkpoint, *hold) {
 	a := c.activation
-	for _, s := range w.allSources() {
+	for _, s := range r.sourcesByPriority(w) {
 		if s.child != nil {
 			if c.isChildReady(r, *s.child, isLate) {
 				return w.choose(s), nil
