@@ -68,7 +68,7 @@ func TestCancelAndTerminate(t *testing.T) {
 		s.requireRun(t, line, exitProblemFound, "run a has finished as CANCELLED")
 	}
 	for _, line := range []string{"resume b", "resume b -yes"} {
-		s.requireRun(t, line, exitProblemFound, "only a run that ended with a failed step can be resumed")
+		s.requireRun(t, line, exitProblemFound, "to begin it again, see `mongostore help redo`")
 	}
 	require.NotContains(t, s.requireRun(t, "show -flow b", exitOK).out, "resume")
 
