@@ -276,6 +276,11 @@ func TestEraseLeavesNothingOfAFamily(t *testing.T) {
 // crashInErase calls Erase in a process that crashes at its n-th write, before the server gets it or before the reply arrives. The proxy
 // passes one write at a time, so that none is in flight after the crash. It returns false if Erase has fewer writes.
 func crashInErase(f *fixture, n int, isApplied bool) (hasCrashed bool) {
+	return crashAtWrite(f, n, isApplied, func(ctx context.Context, e *flow.Engine) error { return e.Erase(ctx, "r") })
+}
+
+// crashAtWrite is crashInErase for any operation.
+func crashAtWrite(f *fixture, n int, isApplied bool, operate func(context.Context, *flow.Engine) error) (hasCrashed bool) {
 	proxy := mongotest.NewProxy(f.t, f.server.Addr(f.t))
 	cfg := mongostore.Config{Clock: f.clock, OutcomeTimeout: time.Millisecond} // a crashed process never learns the outcome
 	e := f.engineOn(mongotest.Connect(f.t, proxy.URI(), mongotest.Through(proxy)), cfg, flow.Options{})
@@ -310,7 +315,7 @@ func crashInErase(f *fixture, n int, isApplied bool) (hasCrashed bool) {
 		}
 		return mongotest.Pass
 	})
-	err := e.Erase(ctx, "r")
+	err := operate(ctx, e)
 	hasCrashed = writes.Load() >= int64(n)
 	require.Equal(f.t, hasCrashed, err != nil, "write %d: %v", n, err)
 	return hasCrashed

@@ -85,7 +85,7 @@ func (x *execution) runWorkflow(c *flow.Context) (string, error) {
 	case w.isResumable && onlyStepErrors:
 		return "", fmt.Errorf("%s %s: %w", resumablePrefix, strings.Join(children, " "), err)
 	case len(x.charges) == 0 && !errors.Is(err, flow.ErrCancelled): // no refund would keep Resume from accepting the run
-		return "", errors.New(err.Error())
+		return "", &flow.StepError{Message: err.Error()} // Resume refuses a StepError that no call has returned
 	}
 	slices.Sort(x.charges)
 	for _, charge := range x.charges {

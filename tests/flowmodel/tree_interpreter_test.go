@@ -98,7 +98,7 @@ func (x *replay) runPlan(c *flow.Context, p *plan) error {
 		x.require(undoErr == nil, "the undoing of %s returned %v", name, undoErr)
 	}
 	if !isCancelled {
-		return errors.New(err.Error()) // not resumable
+		return errors.New(err.Error()) // resumable only if no call has followed a failure
 	}
 	return err
 }

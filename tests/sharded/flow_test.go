@@ -38,6 +38,7 @@ func TestFlow(t *testing.T) {
 		"actions":              testFlowActions,
 		"requests":             testFlowRequests,
 		"repairs":              testFlowRepairs,
+		"redo":                 testFlowRedo,
 		"moved keys":           testFlowMovedKeys,
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
