@@ -164,7 +164,7 @@ func unresumableFuncs(child *flow.Workflow[int, int]) map[string]func(*flow.Cont
 	return map[string]func(*flow.Context) error{
 		"done":                    func(c *flow.Context) error { _ = charge(c); return nil },
 		"cancelled":               func(c *flow.Context) error { return errors.Join(charge(c), flow.ErrCancelled) },
-		"own error":               func(c *flow.Context) error { return errors.New(charge(c).Error()) },
+		"refunded and reworded":   func(c *flow.Context) error { return errors.New(compensated(c).Error()) },
 		"made-up StepError":       func(c *flow.Context) error { _ = charge(c); return &flow.StepError{Step: "other"} },
 		"refunded":                compensated,
 		"refunded by defer":       func(c *flow.Context) error { defer func() { _ = refund(c) }(); return charge(c) },
