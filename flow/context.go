@@ -45,7 +45,7 @@ type branchState struct {
 // RunID returns the ID of the run. Unlike any other use of c, it is allowed in steps and other goroutines.
 func (c *Context) RunID() string { return c.activation.initial.ID }
 
-// ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run begins again, by ContinueAsNew, StartOptions.Rerun or
+// ChildID returns an ID for a child, "<run ID>/<name>". Each time that the run begins again, by ContinueAsNew, StartOptions.Rerun, Redo or
 // Workflow.SignalWithStart, its children need new IDs. ChildID then appends "~1", "~2" and so on. The count begins again if the run is
 // deleted. A new child then replaces a child of the deleted run, and the run is blocked until that child has finished. ChildID is allowed
 // in steps.

@@ -99,7 +99,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 //   - ErrTooManySignals if the run has too many unread signals or unanswered requests.
 //   - ErrNotFound if the run does not exist. A run that was deleted during the call may have applied the request.
 //   - ErrFinished if the run ended before answering. However, Terminate may have interrupted the Answer, and the run may still apply the
-//     request after Resume.
+//     request after Resume or Redo.
 //
 // After these errors, the request may have been applied:
 //   - ErrNoReply if the run has no reply for key. Read the state to find out.

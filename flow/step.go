@@ -507,7 +507,7 @@ func (t *attempt) callFunction(ctx context.Context) (*checkpoint, error) {
 
 // IdempotencyKey returns 32 hexadecimal digits that identify the step to which ctx belongs, or "" outside a step. The
 // key is the same for all attempts, also after Resume. It differs between steps and runs, after ContinueAsNew, Rewind or a rerun,
-// and when the ID of a deleted run is used again.
+// when Redo begins a run again, and when the ID of a deleted run is used again.
 func IdempotencyKey(ctx context.Context) string {
 	id, _ := ctx.Value(stepContextKey{}).(stepID)
 	return id.key()
