@@ -64,7 +64,7 @@ func redoMany(tb testing.TB, runs int) (elapsed time.Duration, examined int64) {
 	elapsed = time.Since(began)
 	examined = countExamined() - before
 
-	require.LessOrEqual(tb, examined, int64(runs*maxExaminedPerRedo))
+	require.LessOrEqual(tb, examined, int64(runs*maxExaminedPerRedo+runs/1000+1)) // each 1,000 sequence numbers need one reservation
 	due, err := client.Database(db).Collection("flow_executions").CountDocuments(ctx, bson.M{"status": "RUNNING"})
 	require.NoError(tb, err)
 	require.EqualValues(tb, runs, due)

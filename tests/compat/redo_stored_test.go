@@ -33,9 +33,9 @@ func TestRedoOfStoredRuns(t *testing.T) {
 		}
 
 		clock.RunFor(t, 0, engine)
-		undone, err := app.Read(ctx, "", "undone")
+		all, err := app.ReadAll(ctx)
 		require.NoError(t, err)
-		require.Equal(t, "FAILED, hotel undone, flight failed", sagaState(undone))
+		require.Equal(t, "FAILED, hotel undone, flight failed", sagaState(all.Runs["undone"]))
 		unreached, err := app.Read(ctx, "", "unreached")
 		require.NoError(t, err)
 		require.Equal(t, "DONE pay now", endOf(unreached), "the run has read its signal again")
