@@ -39,6 +39,7 @@ func TestFlow(t *testing.T) {
 		"requests":             testFlowRequests,
 		"repairs":              testFlowRepairs,
 		"pause":                testFlowPause,
+		"redo":                 testFlowRedo,
 		"moved keys":           testFlowMovedKeys,
 	} {
 		f := &flowFixture{cluster: cluster, db: cluster.Client().Database(cluster.Database(0))}
