@@ -68,6 +68,10 @@ func (want Spec) hasPartialFilter(filter bson.Raw) bool {
 		return want.hasPartialFilter(clause)
 	}
 	condition, _ := lookupSoleField(filter, want.PartialField).DocumentOK()
+	if want.OnlyValue != "" {
+		return rawbson.String(lookupSoleField(condition, "$eq")) == want.OnlyValue ||
+			rawbson.String(lookupSoleField(filter, want.PartialField)) == want.OnlyValue
+	}
 	if want.OnlyStrings {
 		return rawbson.String(lookupSoleField(condition, "$type")) == "string"
 	}

@@ -30,6 +30,8 @@ type Spec struct {
 	PartialField string
 	// OnlyStrings restricts the index further, to documents in which PartialField is a string.
 	OnlyStrings bool
+	// OnlyValue, if set, restricts the index further, to documents in which PartialField is this string.
+	OnlyValue string
 	// Replaces optionally names the sparse index that older databases have instead. Create drops it.
 	Replaces string
 }
@@ -208,6 +210,9 @@ func (want Spec) indexModel() mongo.IndexModel {
 func (want Spec) PartialFilter() bson.Raw {
 	if want.PartialField == "" {
 		return nil
+	}
+	if want.OnlyValue != "" {
+		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$eq", want.OnlyValue)))
 	}
 	if want.OnlyStrings {
 		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$type", "string")))
