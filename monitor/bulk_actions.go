@@ -19,6 +19,7 @@ import (
 type bulkAction struct {
 	Verb, Label string
 	Cancels     bool
+	page        string   // the page that has the preview
 	statuses    []string // the statuses to search if the filter names none
 	appliesTo   func(runquery.Row) bool
 	perform     func(*monitor, *pageRequest, bulkTarget) (runOutcome, error)
@@ -28,15 +29,17 @@ var (
 	unfinishedStatuses = []string{runformat.Retrying, runformat.Running, runformat.Waiting}
 
 	bulkCancel = &bulkAction{
-		Verb: "cancel", Label: "Cancel", Cancels: true, statuses: unfinishedStatuses,
+		Verb: "cancel", Label: "Cancel", page: "executions", Cancels: true, statuses: unfinishedStatuses,
 		appliesTo: func(run runquery.Row) bool { return !run.IsFinished() }, perform: (*monitor).cancelTarget,
 	}
 	bulkResume = &bulkAction{
-		Verb: "resume", Label: "Resume", statuses: append([]string{runformat.Failed}, unfinishedStatuses...),
+		Verb: "resume", Label: "Resume", page: "executions", statuses: append([]string{runformat.Failed}, unfinishedStatuses...),
 		appliesTo: needsResume, perform: (*monitor).resumeTarget,
 	}
 	// bulkActions maps the form field "do" to its action.
-	bulkActions = map[string]*bulkAction{"cancel" + bulkFormSuffix: bulkCancel, "resume" + bulkFormSuffix: bulkResume}
+	bulkActions = map[string]*bulkAction{
+		"cancel" + bulkFormSuffix: bulkCancel, "resume" + bulkFormSuffix: bulkResume, "redo" + bulkFormSuffix: bulkRedo,
+	}
 )
 
 const bulkFormSuffix = " previewed runs"
@@ -110,10 +113,19 @@ func (t bulkTarget) encode() string {
 	return fmt.Sprintf("%d %d %s %s", t.depth, t.startedAt, t.generation, base64.RawURLEncoding.EncodeToString([]byte(t.id)))
 }
 
+var errEntryNotFromPreview = invalidFormError(`The field "entry" must come from a preview.`)
+
+func checkEntryCount(values []string) error {
+	if len(values) == 0 || len(values) > maxBulkRuns {
+		return invalidFormError(fmt.Sprintf(`The field "entry" must name 1 to %s runs.`, groupDigits(maxBulkRuns)))
+	}
+	return nil
+}
+
 // decodeBulkTargets groups the targets by their depth.
 func decodeBulkTargets(values []string) (map[int][]bulkTarget, error) {
-	if len(values) == 0 || len(values) > maxBulkRuns {
-		return nil, invalidFormError(fmt.Sprintf(`The field "entry" must name 1 to %s runs.`, groupDigits(maxBulkRuns)))
+	if err := checkEntryCount(values); err != nil {
+		return nil, err
 	}
 	byDepth := map[int][]bulkTarget{}
 	seen := map[string]bool{}
@@ -123,7 +135,7 @@ func decodeBulkTargets(values []string) (map[int][]bulkTarget, error) {
 		id, idErr := base64.RawURLEncoding.DecodeString(t.id)
 		t.id = string(id)
 		if err != nil || idErr != nil || seen[t.id] {
-			return nil, invalidFormError(`The field "entry" must come from a preview.`)
+			return nil, errEntryNotFromPreview
 		}
 		byDepth[t.depth] = append(byDepth[t.depth], t)
 		seen[t.id] = true
@@ -137,6 +149,7 @@ type bulkReportPage struct {
 	Counts                     runOutcomeCounts
 	Problems                   []runResult // the first results that have an error
 	HasMoreProblems            bool
+	Error                      *pageError // why the action is incomplete
 	NextURL, AgainURL, BackURL string
 }
 
@@ -145,6 +158,12 @@ type bulkReportPage struct {
 func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, action *bulkAction) error {
 	if err := m.requireRunsReady(r.ctx); err != nil {
 		return err
+	}
+	if r.query.Get("page") != action.page { // the filter in the URL was checked only for the page that the URL names
+		return invalidFormError("The form must be submitted from its preview.")
+	}
+	if action == bulkRedo {
+		return m.performRedo(w, r)
 	}
 	byDepth, err := decodeBulkTargets(r.form["entry"])
 	if err != nil {
@@ -169,14 +188,22 @@ func (m *monitor) performBulkAction(w http.ResponseWriter, r *pageRequest, actio
 		}
 		batch.apply(results[first:], func(i int) (runOutcome, error) { return action.perform(m, r, targets[i]) })
 	}
-	m.renderPage(w, r, "executions", newBulkReport(r, action, f, results))
+	links := bulkLinks{f.listingURL(), func(after string) string { return action.previewURL(f, after) }}
+	m.renderPage(w, r, "executions", newBulkReport(r, action, links, results, firstActionError(results)))
 	return nil
 }
 
-func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, results []runResult) loadedPage {
-	p := &bulkReportPage{Action: action, Counts: countOutcomes(results), BackURL: f.listingURL()}
+// bulkLinks holds the URLs to which a report leads.
+type bulkLinks struct {
+	back    string
+	preview func(after string) string
+}
+
+// newBulkReport takes the error that has left the action incomplete, if any.
+func newBulkReport(r *pageRequest, action *bulkAction, links bulkLinks, results []runResult, err error) loadedPage {
+	p := &bulkReportPage{Action: action, Counts: countOutcomes(results), BackURL: links.back}
 	page := loadedPage{title: "Nothing was changed", templateName: "runs_report", templateData: p}
-	for _, outcome := range []runOutcome{runActionFailed, runNotResumable} {
+	for _, outcome := range []runOutcome{runActionFailed, runNotResumable, runNotRedone} {
 		for _, result := range results {
 			if result.Outcome == outcome {
 				p.Problems = append(p.Problems, result)
@@ -186,15 +213,18 @@ func newBulkReport(r *pageRequest, action *bulkAction, f executionFilter, result
 	p.HasMoreProblems = len(p.Problems) > rowsPerPage
 	p.Problems = p.Problems[:min(len(p.Problems), rowsPerPage)]
 	if next := r.form.Get("next"); next != "" {
-		p.NextURL = action.previewURL(f, next)
+		p.NextURL = links.preview(next)
 	}
-	switch err := firstActionError(results); {
+	switch {
 	case err != nil:
 		page.title = "The action is incomplete"
 		page.httpStatus = toPageError(err).Code
-		p.AgainURL = action.previewURL(f, r.query.Get("after"))
+		p.AgainURL = links.preview(r.query.Get("after"))
+		p.Error = toPageError(err)
 	case p.Counts.hasChanges() && action.Cancels:
 		page.title = "Cancellation requested"
+	case p.Counts.hasChanges() && action == bulkRedo:
+		page.title = "Runs redone"
 	case p.Counts.hasChanges():
 		page.title = "Runs resumed"
 	}

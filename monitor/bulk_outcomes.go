@@ -31,6 +31,8 @@ const (
 	runIsDeadLettered
 	runRetried
 	runWaitsForSlot
+	runBegunAgain
+	runNotRedone
 	runOutcomeCount
 )
 
@@ -49,11 +51,13 @@ var runOutcomeTexts = [runOutcomeCount]struct{ one, many string }{
 	runResumedByParent:   {"child was continuing with its parent", "children were continuing with their parents"},
 	runIsDeadLettered:    {"run is dead-lettered, and must be resumed instead", "runs are dead-lettered, and must be resumed instead"},
 	runWaitsForSlot:      {"run retries as soon as it gets a slot", "runs retry as soon as they get slots"},
+	runBegunAgain:        {"run has begun again", "runs have begun again"},
+	runNotRedone:         {"run was skipped, for the reason below", "runs were skipped, for the reasons below"},
 	runIsSchedule:        {"schedule was left unchanged", "schedules were left unchanged"},
 	runActionFailed:      {"run had an error, and may or may not have changed", "runs had an error, and may or may not have changed"},
 }
 
-// runResult is the outcome of an action for one run. Err is set for runNotResumable and runActionFailed.
+// runResult is the outcome of an action for one run. Err is set for runNotResumable, runNotRedone and runActionFailed.
 type runResult struct {
 	ID      string
 	Outcome runOutcome
@@ -70,7 +74,7 @@ func countOutcomes(results []runResult) (c runOutcomeCounts) {
 }
 
 func (c runOutcomeCounts) hasChanges() bool {
-	return c[runResumed]+c[runRetried]+c[runResumedButPaused]+c[runCancelled] > 0
+	return c[runResumed]+c[runRetried]+c[runResumedButPaused]+c[runCancelled]+c[runBegunAgain] > 0
 }
 
 // Sentences describes each outcome that occurred, with runNotAttempted last.

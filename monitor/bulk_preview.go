@@ -30,6 +30,7 @@ type bulkPreviewPage struct {
 	Children              int // the number of targets that have a parent in this queue
 	AlreadyAsked, Damaged int // the numbers of matching runs that are left out of Targets
 	IsLaterRound          bool
+	ParentWarning         string
 	Phrase                string // the text that the operator must type to confirm, if any
 	Next                  string // the cursor after the last run that was examined
 	NextURL, BackURL      string
@@ -42,7 +43,7 @@ func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	action := bulkActions[r.query.Get("preview")+bulkFormSuffix]
-	if action == nil {
+	if action == nil || action == bulkRedo {
 		return loadedPage{}, invalidRequestError(`The parameter "preview" must be "cancel" or "resume".`)
 	}
 	f, err := m.parseExecutionFilter(r.query)
@@ -60,6 +61,11 @@ func (m *monitor) loadBulkPreview(r *pageRequest) (loadedPage, error) {
 		return loadedPage{}, err
 	}
 	p.setTargets(r, targets, f)
+	if action.Cancels {
+		if p.ParentWarning, err = m.warnOfParents(r, idsOfTargets(targets)...); err != nil {
+			return loadedPage{}, err
+		}
+	}
 	if p.Next != "" {
 		p.NextURL = action.previewURL(f, p.Next)
 	}
@@ -175,7 +181,7 @@ func (f executionFilter) describe() (conditions []string) {
 	}
 	add("the ID starts with", f.Prefix)
 	add("the parent is", f.Parent)
-	for _, condition := range f.Period.describe() {
+	for _, condition := range f.Period.describe("started") {
 		conditions = append(conditions, "the run "+condition)
 	}
 	return conditions

@@ -11,6 +11,7 @@ type urgency int
 const (
 	urgencyUnreadable urgency = iota // first, because an unreadable store may hide any other problem
 	urgencyOverdue                   // second, because overdue work can mean that no worker is running
+	urgencySurge                     // more runs of a workflow fail than succeed
 	urgencyBlocked
 	urgencyFailing
 	urgencyDead
@@ -18,6 +19,7 @@ const (
 	urgencyLimit
 
 	urgencyUnchecked // a note: a check was skipped or cut short, so the page may miss problems
+	urgencyFailed    // a note: runs have failed, as some do in ordinary business
 	urgencyRetrying  // a note: runs are retrying, but do not count as failing yet
 	urgencyNote
 )
@@ -72,11 +74,16 @@ func (l findingList) IsIncomplete() bool {
 	return len(l.between(urgencyUnchecked, urgencyUnchecked)) > 0
 }
 
+// HasFailedRuns reports whether a note says that runs have failed.
+func (l findingList) HasFailedRuns() bool { return len(l.between(urgencyFailed, urgencyFailed)) > 0 }
+
 // quietHeadline is the headline of a page without problems.
 func (l findingList) quietHeadline(retrying int) string {
 	switch {
 	case l.IsIncomplete():
 		return "Not everything could be checked"
+	case l.HasFailedRuns():
+		return "Runs have failed in the last day"
 	case retrying == 1:
 		return "1 run is retrying, but is not stuck yet"
 	case retrying > 0:

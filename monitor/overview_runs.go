@@ -19,6 +19,7 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 		data.FailuresUnknown = true
 		data.Findings.addUnreadable("The failing runs", pageURL("stuck"), err)
 	}
+	data.Findings = append(data.Findings, m.readRecentFailures(r)...)
 	if err := m.readScheduleFindings(r, &data.Findings); err != nil {
 		data.Findings.addUnreadable("The schedules", pageURL("schedules"), err)
 	}

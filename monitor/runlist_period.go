@@ -78,16 +78,16 @@ func (p startPeriod) bounds(now time.Time) (from, before time.Time) {
 	return p.From, p.Until
 }
 
-// describe returns the period's conditions in words.
-func (p startPeriod) describe() (conditions []string) {
+// describe returns the period's conditions in words. verb names the event that the period applies to, such as "started".
+func (p startPeriod) describe(verb string) (conditions []string) {
 	if p.Preset != "" {
-		conditions = append(conditions, "started in the last "+p.Preset)
+		conditions = append(conditions, verb+" in the last "+p.Preset)
 	}
 	if !p.From.IsZero() {
-		conditions = append(conditions, "started at or after "+strings.Replace(p.FromField(), "T", " ", 1)+" UTC")
+		conditions = append(conditions, verb+" at or after "+strings.Replace(p.FromField(), "T", " ", 1)+" UTC")
 	}
 	if !p.Until.IsZero() {
-		conditions = append(conditions, "started before "+strings.Replace(p.UntilField(), "T", " ", 1)+" UTC")
+		conditions = append(conditions, verb+" before "+strings.Replace(p.UntilField(), "T", " ", 1)+" UTC")
 	}
 	return conditions
 }

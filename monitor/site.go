@@ -104,17 +104,31 @@ func (s *site) route(w http.ResponseWriter, r *http.Request, req *pageRequest) {
 	isUnscopedPage := key == "" && isRead && s.hasOverview() && !query.Has("file") && !query.Has("text")
 	switch m := s.queueWithKey(key); {
 	case m != nil:
-		m.serve(w, r, req)
+		m.checkAndServe(w, r, req)
 	case key != "":
 		notFound := &pageError{Code: http.StatusNotFound, Title: "Queue not found", Text: "This monitor shows no queue with that name."}
 		s.renderError(w, req, notFound)
 	case isUnscopedPage && sitePages[name] != nil:
 		s.servePage(w, req, name)
 	case isUnscopedPage && s.main.lacksPage(name):
+		if err := checkQuerySyntax(r.URL.RawQuery); err != nil { // the new URL would lack the malformed parameter
+			s.renderError(w, req, toPageError(err))
+			return
+		}
 		redirect(w, s.substituteURL(query))
 	default:
-		s.main.serve(w, r, req)
+		s.main.checkAndServe(w, r, req)
 	}
+}
+
+// checkAndServe serves a request, unless it has a filter that its list does not understand. The check also covers the list's forms.
+func (m *monitor) checkAndServe(w http.ResponseWriter, r *http.Request, req *pageRequest) {
+	if err := m.checkFilterParameters(req.query.Get("page"), r.URL.RawQuery); err != nil {
+		req.now = m.now()
+		m.renderError(w, req, toPageError(err))
+		return
+	}
+	m.serve(w, r, req)
 }
 
 // renderError renders an error that concerns no part. It ignores the query, whose notice or search text would be out of place.

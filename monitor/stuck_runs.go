@@ -17,6 +17,7 @@ type stuckRunsPage struct {
 	Counts        runquery.FailureCounts
 	Filter        string // the result of stuckRunFilter.describe
 	ListsRetrying bool
+	Failed        findingList // the recent failures; only on the first page without a filter
 	Causes        *causeSummary
 	Failing       failingRunTable
 	Entries       stuckTable
@@ -122,6 +123,9 @@ func (m *monitor) loadStuckRuns(r *pageRequest) (_ loadedPage, err error) {
 	}
 	if data.Counts, err = m.runs.queries.CountFailures(r.ctx, maxDisplayedCount+1); err != nil {
 		return loadedPage{}, err
+	}
+	if data.Filter == "" && !data.Causes.IsLater {
+		data.Failed = m.readRecentFailures(r)
 	}
 	var entries []mongostore.Stuck
 	for _, item := range items {

@@ -13,16 +13,21 @@ import (
 	"github.com/execstore/mongostore/internal/base/causes"
 )
 
-// filterByCause yields the entries whose error matches the value of a -cause flag. Users paste that value from the command's output. It may
+// causeMatcher returns the test of an error text for the value of a -cause flag. Users paste that value from the command's output. It may
 // therefore have the * wildcards of causes.Group, escapes such as \n, or the "..." of a truncated line.
-func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.Seq2[pendingOrDeadEntry, error] {
+func causeMatcher(cause string) func(text string) bool {
 	pattern := cmp.Or(strings.TrimSuffix(cause, "..."), cause) // "..." alone must not select everything
-	matches := func(text string) bool {
+	return func(text string) bool {
 		if causes.Matches(text, pattern) {
 			return true
 		}
 		return strings.Contains(pattern, `\`) && (strings.Contains(escapeLine(text), pattern) || strings.Contains(escapeLine(causes.Group(text)), pattern))
 	}
+}
+
+// filterByCause yields the entries whose error matches the value of a -cause flag.
+func filterByCause(all iter.Seq2[pendingOrDeadEntry, error], cause string) iter.Seq2[pendingOrDeadEntry, error] {
+	matches := causeMatcher(cause)
 	return func(yield func(pendingOrDeadEntry, error) bool) {
 		for e, err := range all {
 			if (err != nil || matches(e.Error) || matches(e.difference.Text) || matches(e.difference.Group)) && !yield(e, err) {

@@ -11,6 +11,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/base/shellword"
 	"github.com/execstore/mongostore/internal/runs/runquery"
+	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 var rewindCmd = subcommand{
@@ -90,13 +91,14 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 				// The repair was applied before. Call Repair anyway, because the first call may have been interrupted before its cleanup.
 				effect = "need no change"
 				ifRepeat = needsNoChange(a.nameItem(s.ID)+" has already had this repair", "")
+			case s.PausedAt.IsZero() && s.Status == runformat.Failed && s.ParentID == "":
+				return skipIfRefused(err, "to give the failed run another try, use "+a.suggest("redo", s.ID)+"; to rewind it, use "+
+					a.suggest("pause", s.ID))
 			case s.PausedAt.IsZero() && (s.ParentID == "" || s.FinishedAt.IsZero()):
 				// The run is not paused, so suggest that. A finished child is excluded, because it cannot be repaired even if it is paused.
 				return skipIfRefused(err, "use "+a.suggest("pause", s.ID))
-			case len(preview.Sections) > 0:
-				return skipIfRefused(err, "to keep a checkpoint, add -except NAME")
 			}
-			return skipIfRefused(err, "")
+			return skipIfRefused(err, a.hintAfterRefusedRepair(run.Summary, preview))
 		},
 		perform: func(ctx context.Context, e *flow.Engine, _ string) error {
 			err := skipIfRefused(runquery.ControlOf(e).Repair(ctx, repair, preview.Token), "")
@@ -106,6 +108,18 @@ func (a *app) repairRun(ctx context.Context, repair runquery.Repair, effect stri
 			return cmp.Or(err, ifRepeat)
 		},
 	})
+}
+
+// hintAfterRefusedRepair returns the alternatives to a repair that was refused although the run is paused.
+func (a *app) hintAfterRefusedRepair(run mongostore.Summary, preview runquery.Preview) string {
+	var hints []string
+	if len(preview.Sections) > 0 {
+		hints = append(hints, "to keep a checkpoint, add -except NAME")
+	}
+	if run.Status == runformat.Failed && run.ParentID == "" {
+		hints = append(hints, "to give the failed run another try, use "+a.suggest("redo", run.ID))
+	}
+	return strings.Join(hints, "; ")
 }
 
 // skipIfRefused returns a skipError if err means that package flow has rejected a change to a run. It keeps the error's text, which says

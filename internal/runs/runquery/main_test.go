@@ -61,6 +61,7 @@ func newFixture(t *testing.T) *fixture {
 type storedRun struct {
 	runquery.Field
 	id, workflow, status, parent string
+	outcome                      string
 	labels                       map[string]string
 	finishedAt                   time.Time
 }
@@ -75,6 +76,9 @@ func (f *fixture) insert(runs ...storedRun) {
 		}
 		if r.Version = 1; r.Kind != "" {
 			doc["run"] = bson.Raw(r.Encode())
+		}
+		if r.outcome != "" {
+			doc["outcome"] = r.outcome
 		}
 		if r.parent != "" {
 			doc["parent_id"] = r.parent
