@@ -20,6 +20,7 @@ type plannedChange struct {
 	cutoff                   time.Time         // for purge: only items that finished before this time are affected
 	oldQuota, newQuota       *quotaRow         // for limits set
 	preview                  *runquery.Preview // for rewind and resolve
+	redo                     *runquery.RedoPreview
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
 }
@@ -34,6 +35,8 @@ type changeResult struct {
 	Old     *quotaRow         `json:"old,omitempty"`
 	New     *quotaRow         `json:"new,omitempty"`
 	Preview *runquery.Preview `json:"preview,omitempty"`
+
+	Redo *runquery.RedoPreview `json:"redo,omitempty"`
 }
 
 // applyChange describes the change to the user, performs it if -yes is set, and prints the result.
@@ -52,6 +55,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		a.logf("%s in database %s %s %s", pluralize(c.affectedCount, c.singularNoun, c.pluralNoun), a.dbName, will, c.effectDescription)
 	}
 	out := changeResult{Action: name, Found: c.affectedCount, Cutoff: c.cutoff, Old: c.oldQuota, New: c.newQuota, Preview: c.preview}
+	out.Redo = c.redo
 	if a.changesConfirmed && c.affectedCount > 0 {
 		end := a.showProgress(c.pluralNoun+" done", cmp.Or(c.doneCount, new(atomic.Int64)))
 		out.Done, err = c.perform(ctx)

@@ -21,6 +21,7 @@ type runChange struct {
 	effectDescription, successHint string // these two fields and preview are copied to plannedChange
 	preview                        *runquery.Preview
 	createsRun                     bool // if true, an unknown ID is not an error, and check gets an empty inspection
+	stopsRuns                      bool // if true, the preview warns of the parents that can fail
 	// check returns a skipError if the run needs no change or would reject it. It is also called without -yes, so that a dry run does not
 	// promise a change that would fail.
 	check   func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error
@@ -39,6 +40,11 @@ func (a *app) changeRuns(ctx context.Context, ids []string, c runChange) error {
 	set := &changeSet{app: a}
 	for _, id := range uniqueIDs(ids) {
 		if err := set.add(x.planRunChange(ctx, id, c)); err != nil {
+			return err
+		}
+	}
+	if c.stopsRuns {
+		if err := x.warnOfParents(ctx, ids); err != nil {
 			return err
 		}
 	}
@@ -295,6 +301,7 @@ func cancelCommand(flags *flag.FlagSet) commandFunc {
 		var hasQueued, hasDelayed, hasBegun bool
 		repeats := map[string]error{} // the skipError of each run that is already cancelled
 		return a.changeRuns(ctx, args, runChange{
+			stopsRuns:      true,
 			describeEffect: func() string { return describeCancellation(hasQueued, hasDelayed, hasBegun) },
 			check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
 				var stored runformat.State
@@ -396,7 +403,7 @@ func terminateCommand(flags *flag.FlagSet) commandFunc {
 	reason := flags.String("reason", "terminated by hand", "record `TEXT` as the run's error")
 	return func(ctx context.Context, a *app, args []string) error {
 		return a.changeRuns(ctx, args, runChange{
-			effectDescription: "fail at once, without undoing any effects", check: checkStoppable,
+			effectDescription: "fail at once, without undoing any effects", check: checkStoppable, stopsRuns: true,
 			perform: func(ctx context.Context, e *flow.Engine, id string) error { return e.Terminate(ctx, id, *reason) },
 		})
 	}

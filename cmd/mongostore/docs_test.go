@@ -22,7 +22,7 @@ func TestDocsListEveryCommandAndJSONField(t *testing.T) {
 		finding{}, monitorStarted{}, executionRow{}, pendingOrDeadEntry{}, executionDetails{}, eventDetails{}, changeResult{}, errorCauseCount{},
 		itemRow{}, checkpointRow{}, pendingCall{}, rejectedSignal{}, blockedDescendant{}, limitRow{}, declaredQuotas{}, keyRow{}, quotaRow{},
 		scheduleRow{}, attemptRow{}, slotRow{}, runDetails{}, requestRow{},
-		runquery.Preview{}, runquery.Section{}, runquery.PreviewCall{},
+		runquery.Preview{}, runquery.Section{}, runquery.PreviewCall{}, runquery.RedoPreview{}, runquery.TextCounts{}, runquery.TextCount{},
 	} {
 		for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
 			if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); name != "" && name != "-" {

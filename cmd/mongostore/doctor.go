@@ -49,6 +49,7 @@ var doctorChecks = []struct {
 	{"seq-block", once, routerOnly(ofExecutions(checkSeqBlock))},
 	{"process-clocks", perQueue, checkClockSkewBetweenProcesses},
 	{"work", perQueue, ofExecutions(checkExecutionBacklog)},
+	{"failures", perQueue, checkRecentFailures},
 	{"schedules", perQueue, checkSchedules},
 	{"limits", perQueue, checkLimits},
 	{"forgotten", perQueue, ofExecutions(checkEntriesInvisibleToRelays)},

@@ -124,7 +124,7 @@ func (x *executionBackend) planResumeRun(in *mongostore.Inspection) (itemChange,
 		return nil, needsNoChange(name+" is neither paused nor in a backoff", x.explainWait(in))
 	case s.Status == runformat.Failed:
 		return nil, cannotChange(name+" has finished as FAILED",
-			"only a run that ended with a failed step can be resumed, unless it had open actions; to repeat steps, see `mongostore help rewind`")
+			"it cannot be resumed, but "+x.app.suggest("redo", s.ID)+" previews how it can begin again")
 	case !s.FinishedAt.IsZero():
 		// Test FinishedAt, not the status, which may be damaged. The command must fail, or a script would assume that the run was resumed.
 		return nil, cannotChange(name+" has finished as "+s.Status, "")

@@ -88,7 +88,7 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 	engine, err := flow.New(s.store, flow.Options{Step: flow.StepOptions{Backoff: func(int) time.Duration { return time.Hour }}})
 	require.NoError(t, err)
 	workflow := flow.Register(engine, "order", (&flowFixture{emits: true}).executeOrder)
-	for _, id := range []string{"retry", "fail", "waiting", "cancelled", "terminated", "deleted"} {
+	for _, id := range []string{"retry", "fail", "waiting", "cancelled", "terminated", "deleted", "redone"} {
 		_, err := workflow.Start(t.Context(), id, id)
 		require.NoError(t, err)
 	}
@@ -100,6 +100,7 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 			"stream -follow fail", "list", "dead"),
 		append([]string{"schedules restart sync", "start order new"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
 			"discard-signals waiting approval", "terminate terminated", "terminate deleted", "delete deleted",
+			"terminate -reason mistake redone", "redo -since 1h -cause mistake",
 			"resume fail", "retry retry", "pause waiting", "resume waiting", "purge -older 0s")...)
 }
 

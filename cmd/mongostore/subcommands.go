@@ -40,6 +40,7 @@ var subcommands = []subcommand{
 	signalCmd,
 	cancelCmd,
 	terminateCmd,
+	redoCmd,
 	rewindCmd,
 	resolveCmd,
 	backdateCmd,
