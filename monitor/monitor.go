@@ -96,6 +96,7 @@ var pageRoutes = map[string]pageRoute{
 	"finished":   {"executions", (*monitor).requireExecutionStoreReady, (*monitor).loadFinished},
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
+	"failed":     {"stuck", (*monitor).requireRunsReady, (*monitor).loadFailedRuns},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
 	"schedules":  {"schedules", (*monitor).requireRunsReady, (*monitor).loadSchedules},
 	"limits":     {"limits", (*monitor).requireRunsReady, (*monitor).loadLimits},

@@ -57,6 +57,7 @@ type runPage struct {
 	HasChildrenToCancel bool
 	HidesValues         bool // the store has a custom codec, so the page shows no step results; see setValue
 	CanResume           bool
+	ParentWarning       string   // what a cancellation can do to the parent
 	SignalNames         []string // the signals that the run waits for, which the signal form offers
 	SignalKey           string   // deduplicates the signal if the form is submitted twice
 
@@ -105,6 +106,11 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 	}
 	if p.Descendants, err = m.readBlockedRuns(r, p.Family); err != nil || p.Damage != "" {
 		return page, err
+	}
+	if p.Summary.ParentID != "" {
+		if p.ParentWarning, err = m.warnOfParents(r, p.ID); err != nil {
+			return page, err
+		}
 	}
 	p.setOutline(r, d)
 	p.setSlots()

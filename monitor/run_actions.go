@@ -129,7 +129,9 @@ func (m *monitor) describeTerminate(r *pageRequest, selected []string) (*confirm
 		if isFinished(run) {
 			return "", fmt.Errorf("%w: %q is %s", flow.ErrFinished, run.Summary.ID, run.Summary.Status)
 		}
-		return run.Summary.ID, nil
+		warning, err := m.warnOfParents(r, run.Summary.ID)
+		consequence = strings.TrimSpace(consequence + " " + warning)
+		return run.Summary.ID, err
 	})
 	return &confirmationPage{
 		Question: "Terminate “" + escapeAndTruncateLine(id) + "”?", Button: "Terminate", AsksForReason: true, Selected: selected,
