@@ -79,7 +79,7 @@ func TestRedoNeedsTheLevelAdministerAndAPreview(t *testing.T) {
 	for _, entries := range [][]string{nil, {"order-1"}, {entry, entry}, {"0" + entry[1:]}} {
 		require.Equal(t, http.StatusBadRequest, post(t, h, failedRunsURL, url.Values{"do": form["do"], "entry": entries}).Code, entries)
 	}
-	require.Equal(t, "FAILED", runs.Describe(t, "order-1").Status)
+	require.Equal(t, "FAILED", runs.Describe(t, "order-1").Summary.Status)
 }
 
 func TestNextRoundOfARedoLeavesOutNewFailures(t *testing.T) {

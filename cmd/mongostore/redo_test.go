@@ -38,8 +38,8 @@ func TestRedoPreviewsAndRedoesASelection(t *testing.T) {
 	deploy.IsFixed.Store(true)
 	s.requireRun(t, "redo -since 1h -definition order -cause carrier -yes", exitOK, "redo: 2 of 2 runs")
 	s.drain(t)
-	require.Equal(t, "DONE", s.describe(t, "order-2").Status)
-	require.Equal(t, "FAILED", s.describe(t, "declined-1").Status)
+	require.Equal(t, "DONE", s.describe(t, "order-2").Summary.Status)
+	require.Equal(t, "FAILED", s.describe(t, "declined-1").Summary.Status)
 	require.Equal(t, []int64{4, 2}, []int64{deploy.Charges.Load(), deploy.Refunds.Load()})
 }
 
@@ -50,7 +50,7 @@ func TestRedoByIDReportsRefusals(t *testing.T) {
 	deploy.Order(t, "order", 2)
 	monitortest.StartFamilies(t, s.engine, 2, func(*flow.Context, any) (any, error) { return nil, errors.New("full" + unprintable) })
 	s.requireRun(t, "redo order-1 missing -yes", exitNotFound, "missing")
-	require.Equal(t, "FAILED", s.describe(t, "order-1").Status)
+	require.Equal(t, "FAILED", s.describe(t, "order-1").Summary.Status)
 	r := s.requireRun(t, "redo -since 1h", exitDryRun, "2 children are left to their selected parents")
 	require.NotContains(t, r.out, "refused")
 	s.requireRun(t, "redo trip-1/hotel", exitProblemFound, "1 run is refused", `"trip-1"`)

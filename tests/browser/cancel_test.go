@@ -37,5 +37,5 @@ func TestCancellingChildrenWarnsOfTheirParentsInABrowser(t *testing.T) {
 	requirePageFits(t, b, "cancel-children")
 	b.Click(".danger")
 	runs.Drain(t)
-	require.Equal(t, "FAILED", runs.Describe(t, "trip-1").Status, "the warning is true")
+	require.Equal(t, "FAILED", runs.Describe(t, "trip-1").Summary.Status, "the warning is true")
 }

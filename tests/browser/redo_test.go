@@ -34,7 +34,7 @@ func TestRedoInABrowser(t *testing.T) {
 	b.Click(".danger")
 	require.Equal(t, "12 runs have begun again.", strings.TrimSpace(b.Eval(noticeText)))
 	runs.Drain(t)
-	require.Equal(t, "DONE", runs.Describe(t, "order-12").Status)
+	require.Equal(t, "DONE", runs.Describe(t, "order-12").Summary.Status)
 
 	b.Open(m.URL + "/?page=stuck")
 	requirePageFits(t, b, "failures-stuck")

@@ -13,8 +13,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// insertFinished stores the runs name-1 to name-n, which have finished at the same time.
-func (f *fixture) insertFinished(name string, n int, age time.Duration, like storedRun) {
+// insertEnded stores the runs name-1 to name-n, which have finished at the same time.
+func (f *fixture) insertEnded(name string, n int, age time.Duration, like storedRun) {
 	f.t.Helper()
 	runs := make([]storedRun, n)
 	for i := range runs {
@@ -59,12 +59,12 @@ func (f *fixture) selectedIDs(s runquery.FailedSelection, limits runquery.RedoLi
 func TestEachGroupSelectsExactlyItsRuns(t *testing.T) {
 	f := newFixture(t)
 	mongotest.SkipIfShort(t, "sends many commands")
-	f.insertFinished("short", 3, time.Minute, failedOrder("timeout for order-%d"))
-	f.insertFinished("earlier", 1, 3*time.Hour, failedOrder("timeout for order-%d\nand a stack trace"))
-	f.insertFinished("long", 2, time.Minute, failedOrder("timeout for order-%d while charging"))
-	f.insertFinished("other", 1, time.Minute, storedRun{workflow: "mail", status: "FAILED", outcome: "timeout for order-%d"})
-	f.insertFinished("old", 5, 25*time.Hour, failedOrder("timeout for order-%d"))
-	f.insertFinished("cancelled", 5, time.Minute, storedRun{workflow: "order", status: "CANCELLED", outcome: "timeout for order-%d"})
+	f.insertEnded("short", 3, time.Minute, failedOrder("timeout for order-%d"))
+	f.insertEnded("earlier", 1, 3*time.Hour, failedOrder("timeout for order-%d\nand a stack trace"))
+	f.insertEnded("long", 2, time.Minute, failedOrder("timeout for order-%d while charging"))
+	f.insertEnded("other", 1, time.Minute, storedRun{workflow: "mail", status: "FAILED", outcome: "timeout for order-%d"})
+	f.insertEnded("old", 5, 25*time.Hour, failedOrder("timeout for order-%d"))
+	f.insertEnded("cancelled", 5, time.Minute, storedRun{workflow: "order", status: "CANCELLED", outcome: "timeout for order-%d"})
 	f.insert(storedRun{Kind: runquery.KindSchedule, id: "schedule s", workflow: "schedule s", status: "FAILED", finishedAt: f.clock.Now()})
 	failures, err := f.RecentFailures(t.Context())
 	require.NoError(t, err)
@@ -87,9 +87,9 @@ func TestEachGroupSelectsExactlyItsRuns(t *testing.T) {
 func TestCostOfFailuresDoesNotGrowWithHistory(t *testing.T) {
 	f := newFixture(t)
 	mongotest.SkipIfShort(t, "stores thousands of runs")
-	f.insertFinished("old", 2000, 48*time.Hour, failedOrder("timeout %d"))
-	f.insertFinished("done", 2000, time.Minute, storedRun{workflow: "order", status: "DONE"})
-	f.insertFinished("new", 9, time.Minute, failedOrder("timeout for order-%d"))
+	f.insertEnded("old", 2000, 48*time.Hour, failedOrder("timeout %d"))
+	f.insertEnded("done", 2000, time.Minute, storedRun{workflow: "order", status: "DONE"})
+	f.insertEnded("new", 9, time.Minute, failedOrder("timeout for order-%d"))
 	f.sent.Reset()
 	failures, err := f.RecentFailures(t.Context())
 	require.NoError(t, err)
@@ -97,7 +97,7 @@ func TestCostOfFailuresDoesNotGrowWithHistory(t *testing.T) {
 	require.Len(t, f.selectedIDs(failures.Groups[0].Selection, runquery.RedoLimits{Selected: 4, Examined: 100}), 9)
 	f.requireCost(9)
 
-	f.insertFinished("flood", 1500, 2*time.Hour, failedOrder("no carrier for order-%d"))
+	f.insertEnded("flood", 1500, 2*time.Hour, failedOrder("no carrier for order-%d"))
 	f.sent.Reset()
 	failures, err = f.RecentFailures(t.Context())
 	require.NoError(t, err)
@@ -118,9 +118,9 @@ func TestOnlyMostlyFailingWorkflowHasASurge(t *testing.T) {
 		"surge": {10, 9, time.Minute, ""}, "few": {9, 0, time.Minute, ""}, "half": {10, 10, time.Minute, ""},
 		"earlier": {20, 0, 61 * time.Minute, ""}, "children": {20, 0, time.Minute, "parent"},
 	} {
-		f.insertFinished(workflow, c.failed, c.age, storedRun{workflow: workflow, status: "FAILED", parent: c.parent})
+		f.insertEnded(workflow, c.failed, c.age, storedRun{workflow: workflow, status: "FAILED", parent: c.parent})
 		if c.done > 0 {
-			f.insertFinished("done-"+workflow, c.done, c.age, storedRun{workflow: workflow, status: "DONE"})
+			f.insertEnded("done-"+workflow, c.done, c.age, storedRun{workflow: workflow, status: "DONE"})
 		}
 	}
 	failures, err := f.RecentFailures(t.Context())

@@ -78,7 +78,7 @@ func (losesReplies) RedoAsPlanned(context.Context, string, runquery.RedoPlan) er
 func TestRedoStopsAtAnUnknownOutcome(t *testing.T) {
 	f := newFixture(t)
 	mongotest.SkipIfShort(t, "stores hundreds of runs")
-	f.insertFinished("order", 450, time.Minute, failedOrder("timeout %d"))
+	f.insertEnded("order", 450, time.Minute, failedOrder("timeout %d"))
 	p, err := f.PreviewRedo(t.Context(), acceptsAll{}, runquery.FailedSelection{}, "", generousLimits)
 	require.NoError(t, err)
 	counts, err := f.redoAll(losesReplies{}, p.Targets)
