@@ -119,7 +119,7 @@ func TestResumeAndRewindOfARefundedRunLeadToRedo(t *testing.T) {
 	s, deploy := newBadDeploy(t)
 	deploy.Order(t, "order", 1)
 	const hint = "`mongostore redo -flow order-1`"
-	s.requireRun(t, "resume order-1 -yes", exitProblemFound, hint)
+	s.requireRun(t, "resume order-1 -yes", exitProblemFound, "`mongostore help redo`")
 	require.Contains(t, s.run(t, "rewind", "order-1", "step ship", "-yes").err, hint)
 	s.requireRun(t, "pause -flow order-1 -yes", exitOK)
 	require.Contains(t, s.run(t, "rewind", "order-1", "step ship", "-yes").err, hint)
