@@ -54,7 +54,9 @@ func commandGroups() []commandGroup {
 func overviewHelp() string {
 	var groups strings.Builder
 	for _, g := range commandGroups() {
-		fmt.Fprintf(&groups, "  %-8s %s\n", g.title, wrapText(strings.Join(subcommandNames(g.commands), ", "), strings.Repeat(" ", 11)))
+		const noBreak = "\u00a0" // keeps a name of two words on one line
+		names := strings.ReplaceAll(strings.Join(subcommandNames(g.commands), ",\n"), " ", noBreak)
+		fmt.Fprintf(&groups, "  %-8s %s\n", g.title, strings.ReplaceAll(wrapText(names, strings.Repeat(" ", 11)), noBreak, " "))
 	}
 	return fmt.Sprintf(overviewTemplate, groups.String())
 }

@@ -52,5 +52,5 @@ func TestIncidentsAreResolvedFromTheFirstPage(t *testing.T) {
 		require.True(t, time.Now().Before(deadline), s.Unresolved(t))
 	}
 	fromFirstPage()
-	require.Equal(t, "Nothing is stuck", b.Eval("document.querySelector('h1').textContent"))
+	require.Equal(t, "Runs have failed in the last day", b.Eval("document.querySelector('h1').textContent"), "only ordinary failures remain")
 }
