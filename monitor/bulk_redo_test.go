@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
-const failedRunsURL = "?page=failed&queue=-"
+const failedRunsURL = "/?page=failed&queue=-"
 
 func TestCauseOnTheFirstPageLeadsToItsRedo(t *testing.T) {
 	t.Parallel()
@@ -23,8 +23,8 @@ func TestCauseOnTheFirstPageLeadsToItsRedo(t *testing.T) {
 	runs, deploy, h := newBadDeploy(t)
 	deploy.Order(t, "order", 3)
 	deploy.Order(t, monitortest.Declined, 1)
-	link := regexp.MustCompile(`href="([^"]*)">3 runs of “order” failed`).FindStringSubmatch(monitortest.Get(t, h, "?").Body)
-	address := html.UnescapeString(link[1])
+	link := regexp.MustCompile(`href="([^"]*)">3 runs of “order” failed`).FindStringSubmatch(monitortest.Get(t, h, "/?").Body)
+	address := "/" + html.UnescapeString(link[1])
 	require.Contains(t, visibleText(t, h, address),
 		"3 runs begin again, with new idempotency keys. These finished steps execute again: step charge, in 3 runs step reserve, in 3 runs")
 	form := previewForm(t, h, address, "Redo 3 runs")
@@ -40,7 +40,7 @@ func TestCauseOnTheFirstPageLeadsToItsRedo(t *testing.T) {
 	require.Contains(t, report, "1 run was resumed.")
 	require.Contains(t, report, "3 runs have begun again.")
 	runs.Drain(t)
-	require.Contains(t, monitortest.Get(t, h, "?").Body, "Nothing is stuck")
+	require.Contains(t, monitortest.Get(t, h, "/?").Body, "Nothing is stuck")
 }
 
 func TestFailedRunsAreSelectedByWorkflowTimeAndCause(t *testing.T) {
@@ -73,8 +73,8 @@ func TestRedoNeedsTheLevelAdministerAndAPreview(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, post(t, operator, failedRunsURL, form).Code)
 	require.Contains(t, visibleText(t, operator, failedRunsURL), "no carrier for order-1")
 	require.NotContains(t, visibleText(t, operator, failedRunsURL), "Redo 1")
-	require.NotContains(t, visibleText(t, operator, "?page=execution&id=order-1"), "Redo…")
-	require.Contains(t, visibleText(t, h, "?page=execution&queue=-&id=order-1"), "Redo…")
+	require.NotContains(t, visibleText(t, operator, "/?page=execution&id=order-1"), "Redo…")
+	require.Contains(t, visibleText(t, h, "/?page=execution&queue=-&id=order-1"), "Redo…")
 	entry := form.Get("entry")
 	for _, entries := range [][]string{nil, {"order-1"}, {entry, entry}, {"0" + entry[1:]}} {
 		require.Equal(t, http.StatusBadRequest, post(t, h, failedRunsURL, url.Values{"do": form["do"], "entry": entries}).Code, entries)
@@ -91,5 +91,5 @@ func TestNextRoundOfARedoLeavesOutNewFailures(t *testing.T) {
 	report := confirmPreview(t, h, failedRunsURL, "Redo 2,000 runs")
 	runs.Drain(t) // they fail again
 	next := regexp.MustCompile(`id="next-round" href="([^"]*)"`).FindStringSubmatch(report)
-	require.NotContains(t, confirmPreview(t, h, html.UnescapeString(next[1]), "Redo 1 run"), "next-round")
+	require.NotContains(t, confirmPreview(t, h, "/"+html.UnescapeString(next[1]), "Redo 1 run"), "next-round")
 }

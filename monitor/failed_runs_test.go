@@ -24,7 +24,7 @@ func TestRecentFailuresAreShownByCause(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	runs, deploy, h := newBadDeploy(t)
-	pages := []string{"?", "?queue=-", "?queue=-&page=stuck"}
+	pages := []string{"/?", "/?queue=-", "/?queue=-&page=stuck"}
 	deploy.Order(t, monitortest.Declined, 1)
 	for _, address := range pages {
 		body := monitortest.Get(t, h, address).Body

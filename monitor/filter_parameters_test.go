@@ -32,7 +32,7 @@ func TestFilterThatIsNotUnderstoodIsRefused(t *testing.T) {
 			require.NotContains(t, reply.Body, "Cancel ", filter)
 		}
 	}
-	require.Equal(t, http.StatusBadRequest, post(t, h, "?customer=bob", form).Code, "a page that is not a list checks no filter")
+	require.Equal(t, http.StatusBadRequest, post(t, h, "/?customer=bob", form).Code, "a page that is not a list checks no filter")
 	require.Contains(t, submitPreview(t, h, cancelPreviewURL, form), "1 run was asked to cancel.", "no refused form has cancelled it")
 }
 
@@ -47,7 +47,7 @@ func TestEveryListRefusesAFilterThatItLacks(t *testing.T) {
 		"dead&group=a&cause=b": "cause", "failing&key=a": "key", "deliveries&hander=a": "hander", "deliveries&cause=a": "cause",
 		"outbox&handler=a": "handler", "stuck&queue=-&label=a": "label", "schedules&queue=-&name=a": "name", "limits&queue=-&label=a": "label",
 	} {
-		reply := monitortest.Get(t, h, "?page="+address)
+		reply := monitortest.Get(t, h, "/?page="+address)
 		require.Equal(t, http.StatusBadRequest, reply.Code, address)
 		require.Contains(t, reply.Body, "“"+field+"”", address)
 	}

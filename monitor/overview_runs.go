@@ -19,7 +19,9 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 		data.FailuresUnknown = true
 		data.Findings.addUnreadable("The failing runs", pageURL("stuck"), err)
 	}
-	data.Findings = append(data.Findings, m.readRecentFailures(r)...)
+	if failures := m.readRecentFailures(r); !failures.IsIncomplete() { // the last check reports a missing index
+		data.Findings = append(data.Findings, failures...)
+	}
 	if err := m.readScheduleFindings(r, &data.Findings); err != nil {
 		data.Findings.addUnreadable("The schedules", pageURL("schedules"), err)
 	}
@@ -34,7 +36,7 @@ func (m *monitor) readRunFindings(r *pageRequest, data *overviewPage) {
 	if lacks, err := m.runs.queries.LacksIndexes(r.ctx); err != nil {
 		data.Findings.addUnreadable("The indexes of runs", "", err)
 	} else if lacks {
-		advice := "Runs are listed by ID, and some failing runs may not be counted. Run " + m.suggestCommand("setup") + "."
+		advice := "Runs are listed by ID, and some failing or failed runs may not be counted. Run " + m.suggestCommand("setup") + "."
 		data.Findings.add(urgencyUnchecked, "Indexes of runs are missing or still being built", "", advice)
 	}
 }

@@ -46,7 +46,7 @@ func TestRewindAndResolveReplaceAWrongResult(t *testing.T) {
 		}
 		return nil
 	})
-	s.requireRun(t, "resume r", exitProblemFound, "rewind")
+	s.requireRun(t, "resume r", exitDryRun) // it would keep the wrong result
 	s.requireShell(t, "rewind r 'step tax' -yes", exitProblemFound, "is not paused", "`mongostore pause -flow r`")
 	s.requireRun(t, "pause -flow r -yes", exitOK)
 	s.requireShell(t, "rewind absent 'step tax'", exitNotFound)
