@@ -32,9 +32,8 @@ func TestRedoPreviewsAndRedoesASelection(t *testing.T) {
 	s, deploy := newBadDeploy(t)
 	deploy.Order(t, "order", 2)
 	deploy.Order(t, monitortest.Declined, 1)
-	r := s.requireRun(t, "redo -since 1h", exitDryRun, "no carrier for order-*", "1 run resumes", "2 runs begin again", "2  step reserve",
+	s.requireRun(t, "redo -since 1h", exitDryRun, "no carrier for order-*", "1 run resumes", "2 runs begin again", "2  step reserve",
 		"3 runs in database")
-	t.Log(r.out, r.err)
 	deploy.IsFixed.Store(true)
 	s.requireRun(t, "redo -since 1h -definition order -cause carrier -yes", exitOK, "redo: 2 of 2 runs")
 	s.drain(t)
@@ -100,8 +99,7 @@ func TestDoctorLeadsToTheRedoOfRecentFailures(t *testing.T) {
 	r := s.requireRun(t, "doctor", exitOK, "note  queue-failures", "1 run of order failed")
 	require.Equal(t, 1, strings.Count(r.out, "queue-failures"), "the check is not also ok")
 	deploy.Order(t, "order", 10)
-	r = s.requireRun(t, "doctor", exitProblemFound, "BAD   queue-failures", "10 runs of order failed")
-	t.Log(r.out)
+	r = s.requireRun(t, "doctor", exitProblemFound, "BAD   queue-failures", "10 runs of order failed", "note  queue-failures")
 	deploy.IsFixed.Store(true)
 	command := regexp.MustCompile("`mongostore (redo [^`]*)`").FindStringSubmatch(r.out)[1]
 	s.requireRun(t, command+" -yes", exitOK, "redo: 10 of 10 runs")

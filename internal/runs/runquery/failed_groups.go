@@ -16,7 +16,7 @@ type FailureGroup struct {
 	Cause     string          // the first line of their error, or its causes.Group if the lines differ
 	Runs      int
 	Latest    Row
-	IsSurge   bool // the group is part of a surge; see RecentFailures
+	IsSurge   bool // the group is a main cause of a surge; see RecentFailures
 
 	children       int
 	runsInLastHour int // without the children
@@ -96,9 +96,11 @@ func (q *Queue) RecentFailures(ctx context.Context) (Failures, error) {
 	now := q.store.Now()
 	f, err := q.GroupFailures(ctx, FailedSelection{From: now.Add(-24 * time.Hour).Truncate(time.Second)}, maxRecentFailures)
 	stillFailed := map[string]int{}
+	largestGroup := map[string]int{}
 	maySurge := false
 	for _, g := range f.Groups {
 		stillFailed[g.Selection.Workflow] += g.runsInLastHour
+		largestGroup[g.Selection.Workflow] = max(largestGroup[g.Selection.Workflow], g.runsInLastHour)
 		maySurge = maySurge || stillFailed[g.Selection.Workflow] >= minSurgeRuns
 	}
 	if err != nil || !maySurge {
@@ -117,7 +119,8 @@ func (q *Queue) RecentFailures(ctx context.Context) (Failures, error) {
 	}
 	for i, g := range f.Groups {
 		workflow := g.Selection.Workflow
-		f.Groups[i].IsSurge = g.runsInLastHour > 0 && stillFailed[workflow] >= minSurgeRuns && excessFailures[workflow] > 0
+		isMainCause := g.runsInLastHour >= min(minSurgeRuns, largestGroup[workflow])
+		f.Groups[i].IsSurge = isMainCause && stillFailed[workflow] >= minSurgeRuns && excessFailures[workflow] > 0
 	}
 	f.sort()
 	return f, err
