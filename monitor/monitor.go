@@ -98,6 +98,7 @@ var pageRoutes = map[string]pageRoute{
 	"pauses":     {"overview", (*monitor).requireAnyStoreConfigured, (*monitor).loadPauses},
 	"running":    {"running", (*monitor).requireAnyStoreConfigured, (*monitor).loadInProgress},
 	"stuck":      {"stuck", (*monitor).requireExecutionStoreReady, (*monitor).loadStuckExecutions},
+	"failed":     {"stuck", (*monitor).requireRunsReady, (*monitor).loadFailedRuns},
 	"dead":       {"dead", (*monitor).requireExecutionStoreReady, (*monitor).loadDeadLetters},
 	"search":     {"", (*monitor).requireAnyStoreConfigured, (*monitor).loadSearch},
 	"schedules":  {"schedules", (*monitor).requireRunsReady, (*monitor).loadSchedules},

@@ -21,6 +21,7 @@ type plannedChange struct {
 	oldQuota, newQuota       *quotaRow         // for limits set
 	preview                  *runquery.Preview // for rewind and resolve
 	earlierIDs               []string          // for requeue: the dead letters that are included to keep the order
+	redo                     *runquery.RedoPreview
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
 }
@@ -36,6 +37,8 @@ type changeResult struct {
 	New     *quotaRow         `json:"new,omitempty"`
 	Preview *runquery.Preview `json:"preview,omitempty"`
 	Earlier []string          `json:"earlier,omitempty"`
+
+	Redo *runquery.RedoPreview `json:"redo,omitempty"`
 }
 
 // applyChange describes the change to the user, performs it if -yes is set, and prints the result.
@@ -55,6 +58,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 	}
 	out := changeResult{Action: name, Found: c.affectedCount, Cutoff: c.cutoff, Old: c.oldQuota, New: c.newQuota, Preview: c.preview}
 	out.Earlier = c.earlierIDs
+	out.Redo = c.redo
 	if a.changesConfirmed && c.affectedCount > 0 {
 		end := a.showProgress(c.pluralNoun+" done", cmp.Or(c.doneCount, new(atomic.Int64)))
 		out.Done, err = c.perform(ctx)

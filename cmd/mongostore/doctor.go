@@ -50,6 +50,7 @@ var doctorChecks = []struct {
 	{"process-clocks", perQueue, checkClockSkewBetweenProcesses},
 	{"work", perQueue, ofExecutions(checkExecutionBacklog)},
 	{"pauses", perQueue, checkPausedWorkflows},
+	{"failures", perQueue, checkRecentFailures},
 	{"schedules", perQueue, checkSchedules},
 	{"limits", perQueue, checkLimits},
 	{"forgotten", perQueue, ofExecutions(checkEntriesInvisibleToRelays)},
