@@ -26,7 +26,8 @@ type registeredAction struct {
 	opts StepOptions
 	do   func(ctx context.Context, input payload) (payload, error)
 	undo func(ctx context.Context, input, result payload) error
-	// checkValues returns a bugError unless the stored input (in record) and result decode. result is nil if the action has no outcome.
+	// checkValues returns a bugError unless the stored input and ticket (in record) and the result are usable. result is nil if the action
+	// has no outcome.
 	checkValues func(a *activation, record, result *checkpoint) error
 }
 
@@ -53,7 +54,10 @@ func RegisterAction[In, Out any](
 	if err != nil {
 		panic(fmt.Sprintf("flow: RegisterAction: %v", err))
 	}
-	def := &registeredAction{opts: o, checkValues: checkActionValues[In, Out]}
+	def := &registeredAction{opts: o}
+	def.checkValues = func(a *activation, record, result *checkpoint) error {
+		return cmp.Or(a.checkStoredTicket(record), checkActionValues[In, Out](a, record, result))
+	}
 	def.do = func(ctx context.Context, input payload) (payload, error) {
 		in, err := decodeAs[In](e, input)
 		if err != nil {
@@ -98,17 +102,22 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 // it returns an error while actions are open, it is never called again. The engine cancels the attached children, and then undoes the
 // open actions, newest first. See docs/flow-reference.md#open-actions.
 //
+// opts takes at most one value, whose Timeout, Backoff and Ticket each replace those of RegisterAction; any other option blocks the run.
+// That Ticket is stored with in, and serves every later attempt and the undo, whatever a deploy passes. Timeout and Backoff are not stored,
+// so they do not apply once the engine is undoing the run's actions.
+//
 // Returns a *StepError after mongostore.Permanent, or ErrCancelled if the action has not begun.
-func (act *Action[In, Out]) Do(c *Context, name string, in In) (Out, error) {
+func (act *Action[In, Out]) Do(c *Context, name string, in In, opts ...StepOptions) (Out, error) {
 	c.beginCall()
 	defer c.endCall()
 	a := c.activation
-	c.blockIfInvalid("Action.Do", validateName("name", name))
+	own, err := actionOptions(opts, StepOptions{})
+	c.blockIfInvalid("Action.Do", cmp.Or(validateName("name", name), err))
 	if act == nil || a.actionsByName[act.name] == nil {
 		c.blockIfInvalid("Action.Do", invalid("action", "must be registered in the engine that executes the run"))
 	}
 	record := a.history.Get(runformat.ActionKind.Call(name))
-	s := a.newActionStep(name, act.name)
+	s := a.newActionStep(name, act.name, own)
 	if record == nil {
 		s.encodeInput = func() (payload, error) { return encodeInput[In](a.Engine, in) }
 	} else {
@@ -161,16 +170,18 @@ func changedInputBug[In any](a *activation, record *checkpoint, in In) error {
 
 // newActionStep returns the step that calls the do function of the action that is registered under the name action. If the step's record
 // (the checkpoint with its input) is already stored, the action named in that record is used instead, because a deploy may have changed the
-// call since.
-func (a *activation) newActionStep(name, action string) *step {
+// call since. The same holds for the record's ticket. own are the options of the call.
+func (a *activation) newActionStep(name, action string, own StepOptions) *step {
 	recordName := runformat.ActionKind.Call(name)
 	record := a.history.Get(recordName)
 	if record != nil {
 		action = record.Action
+		own.Ticket = cmp.Or(Ticket(record.Ticket), own.Ticket)
 	}
 	s := &step{name: name, checkpointName: runformat.StepCall(name, a.initial.Resumes[name]), role: runformat.ActionRole, action: action}
+	s.ownTicket = own.Ticket
 	if def := a.actionsByName[action]; def != nil { // nil only if the action already has an outcome; see checkRegistrations
-		s.StepOptions = def.opts
+		s.StepOptions = own.withDefaults(def.opts)
 		s.fn = func(ctx context.Context) (payload, error) {
 			return def.do(ctx, a.history.Get(recordName).Data)
 		}
@@ -181,11 +192,13 @@ func (a *activation) newActionStep(name, action string) *step {
 
 func (s *step) needsRecord() bool { return s.encodeInput != nil }
 
-// recordAction stores the action's name and input before its first attempt.
+// recordAction stores the action's name and input, and the ticket of its call, before its first attempt.
 func (c *Context) recordAction(s *step) {
 	input, err := s.encodeInput()
 	c.blockIfInvalid("Action.Do", err)
-	c.storeForNextLeaseHolder(&checkpoint{Name: runformat.ActionKind.Call(s.name), Kind: runlog.KindAction, Action: s.action, Data: input})
+	record := &checkpoint{Name: runformat.ActionKind.Call(s.name), Kind: runlog.KindAction, Action: s.action, Data: input}
+	record.Ticket = runformat.Ticket(s.ownTicket)
+	c.storeForNextLeaseHolder(record)
 	s.encodeInput = nil
 	s.IgnoreCancel = true
 }
@@ -361,7 +374,7 @@ func (c *Context) undoActions() outcome {
 			c.stopIf(bugf("the record of the action %q is missing; restore the checkpoint, or terminate the run", name))
 		}
 		// An interrupted attempt may have had its effect. Finish the action first, to learn whether it needs undoing and to get its result.
-		if result := c.finishStep(a.newActionStep(name, record.Action)); result.Kind == runlog.KindResult {
+		if result := c.finishStep(a.newActionStep(name, record.Action, StepOptions{})); result.Kind == runlog.KindResult {
 			c.finishStep(a.newUndoStep(name, record, result))
 		}
 	}
@@ -380,7 +393,7 @@ func (a *activation) newUndoStep(name string, record, result *checkpoint) *step 
 	call := runformat.UndoKind.Call(name)
 	s := &step{name: call, checkpointName: call, role: runformat.UndoRole, action: record.Action}
 	if def := a.actionsByName[record.Action]; def != nil { // nil only if the action is already undone; see checkRegistrations
-		s.StepOptions = def.opts
+		s.StepOptions = StepOptions{Ticket: Ticket(record.Ticket)}.withDefaults(def.opts)
 		s.fn = func(ctx context.Context) (payload, error) { return payload{}, def.undo(ctx, record.Data, result.Data) }
 	}
 	s.IgnoreCancel = true

@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -157,4 +158,40 @@ func ExampleTicket_cost() {
 	// Output:
 	// asking with 600 tokens
 	// asking with 700 tokens
+}
+
+// A tenant may call the payment service once a minute. The refund takes the ticket of its charge, and so waits for the next minute.
+func ExampleAction_Do() {
+	ctx := context.Background()
+	clock := new(mongostoretest.Clock)
+	e, done := exampleEngineWithLimits(clock, map[string]flow.Limit{
+		"payments": {PerKey: flow.Quota{Rate: 1, Per: time.Minute}},
+	})
+	defer done()
+
+	charge := flow.RegisterAction(e, "charge", func(_ context.Context, cents int) (string, error) {
+		fmt.Println("charge", cents, "at", clock.Now().Format(time.TimeOnly))
+		return "receipt-1", nil
+	}, func(_ context.Context, cents int, _ string) error {
+		fmt.Println("refund", cents, "at", clock.Now().Format(time.TimeOnly))
+		return nil
+	})
+	order := flow.Register(e, "order", func(c *flow.Context, tenant string) (string, error) {
+		_, err := charge.Do(c, "charge", 4200, flow.StepOptions{Ticket: flow.Ticket{Limit: "payments", Key: tenant}})
+		if err != nil {
+			return "", err
+		}
+		return "", errors.New("out of stock")
+	})
+	_, err := order.Start(ctx, "order-1", "acme")
+	exampleCheck(err)
+	_, err = e.Drain(ctx) // a service calls e.Run instead
+	exampleCheck(err)
+
+	clock.Advance(time.Minute)
+	_, err = e.Drain(ctx)
+	exampleCheck(err)
+	// Output:
+	// charge 4200 at 00:00:00
+	// refund 4200 at 00:01:00
 }

@@ -159,6 +159,7 @@ type step struct {
 	role        runformat.StepRole
 	action      string                  // the registered name, for an action or its undo
 	encodeInput func() (payload, error) // nil unless the step is an action whose input is not stored yet
+	ownTicket   Ticket                  // the Ticket of a call of Action.Do, without any default
 }
 
 func (c *Context) callStep(s *step, opts []StepOptions) (*checkpoint, error) {

@@ -222,6 +222,17 @@ func (tc *ticketChanges) validateAndNoteStepTicket(c *Context, s *step) {
 	a.locked(func() { tc.reachedStepsWithTicket = withKey(tc.reachedStepsWithTicket, s.checkpointName, true) })
 }
 
+// checkStoredTicket returns a bugError if this engine lacks the limit in an open action's record, and so could not undo the action.
+func (a *activation) checkStoredTicket(record *checkpoint) error {
+	limit := record.Ticket.Limit
+	if _, isDeclared := a.declaredQuotas[limit]; isDeclared || limit == "" {
+		return nil
+	}
+	const format = "the open %q has a ticket for the limit %q, which is not declared in this engine\n" +
+		"Keep the limit in Options.Limits until these runs have finished, because the undo needs it."
+	return &bugError{fmt.Sprintf(format, record.Name, limit), true}
+}
+
 // ticketOf returns the step's ticket in r or in a newer version of the run. It returns the zero ticket if the step has none.
 func (tc *ticketChanges) ticketOf(r *run, s *step) ticket {
 	if r.Tickets == nil && s.Ticket == (Ticket{}) {
