@@ -149,6 +149,7 @@ type savedCheckpoint struct {
 	Duration      time.Duration      `json:"duration,omitempty"`
 	Role          runformat.StepRole `json:"role,omitempty"`
 	Action        string             `json:"action,omitempty"`
+	Ticket        runformat.Ticket   `json:"ticket,omitzero"`
 	KeptSteps     []string           `json:"-"`
 	Resolved      bool               `json:"resolved,omitempty"`
 	Recovered     bool               `json:"recovered,omitempty"`

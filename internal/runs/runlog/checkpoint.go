@@ -74,6 +74,7 @@ type Checkpoint struct {
 	Duration            time.Duration
 	Role                runformat.StepRole // empty unless the call is a step
 	Action              string             // for KindAction, the registered name
+	Ticket              runformat.Ticket   // for KindAction, the ticket that was passed to Action.Do
 	KeptSteps           []string           // for KindKeep, the decoded Data
 	Resolved, Recovered bool               // as in flow.Checkpoint
 	EarlierKey          string             // the idempotency key of a step that a rewind has copied from an earlier generation
@@ -96,6 +97,7 @@ func (cp *Checkpoint) Marshal(g GenerationID) bson.Raw {
 	doc = bsoncore.AppendStringElement(doc, "kind", cp.Kind)
 	doc = appendPayload(doc, "data", cp.Data)
 	doc = cp.appendRead(doc)
+	doc = appendTicket(doc, cp.Ticket)
 	if cp.StreamAttempt != 0 {
 		doc = bsoncore.AppendInt64Element(doc, "stream_attempt", cp.StreamAttempt)
 	}
@@ -191,6 +193,7 @@ func parseCheckpoint(g GenerationID, doc bson.Raw) (*Checkpoint, error) {
 		return cp, nil
 	case KindAction:
 		cp.Action = text("action")
+		cp.Ticket = parseTicket(doc)
 		if !cp.IsMisnamedRecord() {
 			return cp, nil
 		}
