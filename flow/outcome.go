@@ -15,9 +15,10 @@ import (
 
 // outcome is how a run's function ended in one activation.
 type outcome struct {
-	returned        bool    // false if the function was stopped; the other fields are then meaningless
-	status, message string  // the run's final status and stored error text; status is empty for ContinueAsNew
-	value           payload // the result, or the input of the next generation
+	returned        bool        // false if the function was stopped; the other fields are then meaningless
+	status, message string      // the run's final status and stored error text; status is empty for ContinueAsNew
+	value           payload     // the result, or the input of the next generation
+	target          *moveTarget // nil unless the next generation is of another workflow
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
 	maskedFailures  []string // the failed steps and children in an error that also has ErrCancelled
@@ -26,10 +27,11 @@ type outcome struct {
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
 	o := outcome{value: value, sawCancel: c.sawCancel}
-	switch _, continues := err.(*continueAsNewError); {
+	switch next, continues := err.(*continueAsNewError); {
 	case continues && c.sawCancel: // the function has dropped ErrCancelled, and a subscription would go on billing
 		o.cancel()
 	case continues:
+		o.target = next.target
 	case err == nil:
 		o.status = runformat.Done
 	case errors.Is(err, ErrCancelled):
@@ -217,6 +219,9 @@ func (a *activation) continueAsNew(r *run, ch *mongostore.Changes, o outcome) {
 	})
 	next.InheritedCancel = r.Cancel
 	r.endPeriod(runformat.EndedByContinue, next.Generation, a.history.Count(), a.opts.KeepPeriods, a.now())
+	if o.target != nil {
+		r.moveTo(o.target.workflow)
+	}
 	r.GenerationState = next
 	r.Restarts++
 	r.activate(ch)

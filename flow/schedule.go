@@ -228,7 +228,7 @@ func (s *schedule) runID(at time.Time) string { return runformat.ScheduledRunID(
 // too, because a deploy may have moved the schedule to a new workflow. But such a run does not count if it was started before that time,
 // because a schedule never starts a run early.
 func (s *schedule) isRunFor(at time.Time, r *run) bool {
-	return r.DefinitionID == s.workflow || !r.startedAt().Before(at.Truncate(time.Second))
+	return r.belongsTo(s.workflow) || !r.startedAt().Before(at.Truncate(time.Second))
 }
 
 // startRun starts the run for a scheduled time. It returns a *bugError if trying again would not help.
