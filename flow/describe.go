@@ -154,7 +154,7 @@ func (e *Engine) Describe(ctx context.Context, id string) (*Description, error) 
 func newDescription(r *run, stored *mongostore.Inspection) *Description {
 	d := &Description{Summary: stored.Summary, StartedAt: r.startedAt(), Period: r.PeriodNumber()}
 	for _, p := range r.EndedPeriods {
-		d.EndedPeriods = append(d.EndedPeriods, Period{p.Number, p.StartedAt, p.EndedAt, p.EndedBy, p.Status})
+		d.EndedPeriods = append(d.EndedPeriods, r.describePeriod(p))
 	}
 	return d
 }

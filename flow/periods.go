@@ -22,6 +22,8 @@ type Period struct {
 	StartedAt, EndedAt time.Time
 	// EndedBy is "ContinueAsNew", "Rerun" or "Rewind". Status is DONE, FAILED or CANCELLED if the run had finished by then, and else empty.
 	EndedBy, Status string
+	// Workflow is the name of the period's workflow, which Workflow.ContinueAsNew may have changed since.
+	Workflow string
 }
 
 // DescribePeriod is like Describe, for the period with the given number. For an ended period, it sets only Summary, StartedAt, Period,
@@ -92,7 +94,7 @@ const (
 func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints, maxContinued int, now time.Time) {
 	period := runformat.EndedPeriod{
 		Number: r.PeriodNumber(), Generation: r.Generation, Next: next, StartedAt: r.periodStartedAt().UTC(), EndedAt: now,
-		EndedBy: endedBy, Checkpoints: checkpoints, LacksKeys: r.LacksKeys(),
+		EndedBy: endedBy, Checkpoints: checkpoints, LacksKeys: r.LacksKeys(), Workflow: r.workflowIndex(),
 	}
 	if runformat.IsFinished(r.Status) {
 		period.Status = r.Status

@@ -53,7 +53,7 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		before := *r
 		starts := r.Version == 0 || runformat.IsFinished(r.Status)
 		switch {
-		case r.Version > 0 && r.DefinitionID != fresh.DefinitionID:
+		case r.Version > 0 && !r.belongsTo(fresh.DefinitionID):
 			return errUnchanged
 		case r.ParentID != "":
 			return invalid("id", "must not belong to a child")
@@ -85,8 +85,8 @@ func (w *Workflow[In, Out]) startOrReplace(ctx context.Context, fresh *run, s *s
 		return nil, errors.Join(err, rerunErr)
 	case err != nil:
 		return nil, err
-	case r.DefinitionID != fresh.DefinitionID:
-		return nil, r.otherWorkflowError(&mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
+	case !r.belongsTo(fresh.DefinitionID):
+		return nil, otherWorkflowError(r.DefinitionID, &mongostore.ConflictError{ExecutionID: r.ID, Actual: r.Version})
 	}
 	e.warnIfReplacedRunFailed(replaced)
 	e.nudgeLimitIfQueued(ctx, r)
@@ -109,6 +109,7 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 	}
 	r.DefinitionID = fresh.DefinitionID
 	r.State = fresh.State
+	r.inheritWorkflows(&old)
 	r.Stream = stream
 	r.Requests = old.requestsAfterRerun(e.now())
 	r.LastSignal = old.LastSignal
@@ -219,6 +220,7 @@ func (a *activation) signalsOfNextRun(r *run, status string) []signal {
 // the result is a copy of r from before that.
 func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongostore.Changes, o outcome) (*run, error) {
 	input, opts, areKnown := r.firstArguments()
+	workflow := r.firstWorkflow()
 	signals := a.signalsOfNextRun(r, o.status)
 	r.Signals = r.Signals[:len(r.Signals)-len(signals)]
 	a.applyFinalStatus(r, ch, o)
@@ -226,7 +228,7 @@ func (a *activation) finishOrStartOver(ctx context.Context, r *run, ch *mongosto
 		return r, nil
 	}
 	finished := *r
-	fresh := a.newRun(r.DefinitionID, r.ID, input)
+	fresh := a.newRun(workflow, r.ID, input)
 	fresh.applyOptions(StartOptions{Labels: opts.Labels, Ticket: Ticket(r.Ticket), Timeout: opts.Timeout})
 	fresh.Carried = r.Carried
 	if !areKnown { // do not record the latest input as the first, or the next restart would go back to it

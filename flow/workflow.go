@@ -42,9 +42,7 @@ func Register[In, Out any](e *Engine, name string, fn func(*Context, In) (Out, e
 		def = func(c *Context, input payload) (payload, error) {
 			out, err := fn(c, decodeInput[In](c, input))
 			if next := asContinueAsNew(err); next != nil {
-				input, err := encodeInput[In](e, next.in)
-				c.blockIfInvalid("ContinueAsNew", err)
-				return input, next
+				return encodeNextInput[In, Out](c, next), next
 			}
 			if err != nil {
 				return payload{}, err
@@ -85,12 +83,15 @@ func (e *Engine) checkNewNameLocked(caller, name string, isTaken bool) {
 // that error without joining another error to it. Use it before a run has about 10,000 checkpoints, because each replay goes through them
 // all. The run keeps its ID, labels, state, replies, unread signals, stream and deadline. It also keeps a cancellation that no call has
 // returned yet. If a call has returned ErrCancelled, the run ends CANCELLED instead. Its unfinished attached children are cancelled.
-// An open action blocks the run, so call Keep first.
+// An open action blocks the run, so call Keep first. To continue in another workflow, use Workflow.ContinueAsNew.
 //
 // A run that is not a child keeps its original input beside the new one, so both count toward the 16 MiB of its document.
-func ContinueAsNew(in any) error { return &continueAsNewError{in} }
+func ContinueAsNew(in any) error { return &continueAsNewError{in: in} }
 
-type continueAsNewError struct{ in any }
+type continueAsNewError struct {
+	in     any
+	target *moveTarget // nil if the run keeps its workflow
+}
 
 func (*continueAsNewError) Error() string { return "flow: continue as new" }
 
@@ -173,7 +174,7 @@ func (r *run) applyOptions(o StartOptions) {
 //
 // Start silently misses a transaction of version 1 of the MongoDB driver; see docs/servers.md#version-1-of-the-driver.
 //
-// Returns ErrExists if the run with this ID has another input, or belongs to another workflow of the queue.
+// Returns ErrExists if the run with this ID has another input, or was started by another workflow of the queue.
 // Returns ErrInvalid if an argument is invalid, together with ErrTooLarge if in exceeds 4 MiB when encoded.
 // After ErrUnknownOutcome, repeat the call. With Rerun, that starts a second run if the first has finished meanwhile.
 func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ...StartOptions) (*Handle[Out], error) {
@@ -189,6 +190,9 @@ func (w *Workflow[In, Out]) Start(ctx context.Context, id string, in In, opts ..
 		return nil, err
 	}
 	if existing != nil && existing.knowsFirstInput() {
+		if starter := existing.firstWorkflow(); starter != w.name {
+			return nil, otherWorkflowError(starter, &mongostore.ConflictError{ExecutionID: id, Actual: existing.Version})
+		}
 		first, _, _ := existing.firstArguments()
 		if !isSameInput[In](w.engine, first, r.Input) {
 			return nil, fmt.Errorf("%w; repeat that input, use another ID, or set StartOptions.Rerun once the run has finished: %w",
@@ -250,16 +254,16 @@ func (q *queue) create(ctx context.Context, r *run) (existing *run, err error) {
 		case errors.Is(err, mongostore.ErrNotFound): // the other run was deleted meanwhile, so try again
 		case err != nil:
 			return nil, err
-		case existing.DefinitionID != r.DefinitionID:
-			return existing, existing.otherWorkflowError(conflict)
+		case !existing.belongsTo(r.DefinitionID):
+			return existing, otherWorkflowError(existing.DefinitionID, conflict)
 		default:
 			return existing, nil
 		}
 	}
 }
 
-func (r *run) otherWorkflowError(conflict error) error {
-	return fmt.Errorf("flow: the ID belongs to a run of workflow %q: %w", r.DefinitionID, conflict)
+func otherWorkflowError(workflow string, conflict error) error {
+	return fmt.Errorf("flow: the ID belongs to a run of workflow %q: %w", workflow, conflict)
 }
 
 // beginOrDelay suspends a new run until its StartAt. If that time has come, it makes the run due, or queues it for a slot.
@@ -336,7 +340,7 @@ func (h *Handle[Out]) Result(ctx context.Context) (out Out, err error) {
 	switch {
 	case err != nil:
 		return out, err
-	case r.DefinitionID != h.workflow:
+	case !r.belongsTo(h.workflow):
 		return out, invalid("id", fmt.Sprintf("belongs to a run of workflow %q, not %q", r.DefinitionID, h.workflow))
 	case r.Status == runformat.Failed:
 		code, text := decodeFailure(r.Outcome)
@@ -357,7 +361,7 @@ func (h *Handle[Out]) awaitFinished(ctx context.Context) (*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	isOver := func(r *run) bool { return r.DefinitionID != h.workflow || runformat.IsFinished(r.Status) }
+	isOver := func(r *run) bool { return !r.belongsTo(h.workflow) || runformat.IsFinished(r.Status) }
 	w, unregister := h.engine.waiters.register(h.id, func(r *run) bool { return r.Version >= h.minVersion && isOver(r) })
 	defer unregister()
 	ctx = mongox.MarkRetried(ctx)

@@ -19,6 +19,7 @@ type EndedPeriod struct {
 	Status      string        `json:"status,omitempty"`     // empty unless the run had finished
 	Checkpoints int           `json:"checkpoints"`          // the number of checkpoints, to detect that some are missing
 	LacksKeys   bool          `json:"lacks_keys,omitempty"` // see State.LacksKeys
+	Workflow    int           `json:"workflow,omitempty"`   // an index of State.Workflows
 }
 
 // The names by which a search of a snapshot's text finds State.EndedPeriods and State.Orphans.

@@ -83,6 +83,7 @@ type State struct {
 	FirstOptions   FirstOptions      `json:"first_options,omitzero"`    // the options with which the run began
 	FirstInput     Payload           `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
 	CancelReceipt  CancelReceipt     `json:"cancel_receipt,omitzero"`
+	Workflows      []string          `json:"workflows,omitempty"` // each that the ID has had, in order of first use; empty if only one
 
 	Cancelled  Cancellation `json:"cancelled,omitzero"`  // read it with CurrentCancellation
 	Published  *Payload     `json:"published,omitempty"` // from SetState
@@ -101,6 +102,8 @@ type FirstOptions struct {
 	ValidIn bson.ObjectID     `json:"valid_in"`
 	Labels  map[string]string `json:"labels,omitempty"`
 	Timeout time.Duration     `json:"timeout,omitempty"`
+	// Workflow is the index in State.Workflows of the workflow with which the run began.
+	Workflow int `json:"workflow,omitempty"`
 }
 
 // GenerationState is the part of a run that ContinueAsNew replaces.
@@ -290,6 +293,7 @@ type Snapshot struct {
 	ChildQueues []string `json:"child_queues"`
 	Tickets     []IssuedTicket
 	Parent      struct{ Queue string }
+	Workflows   []string
 }
 
 // Parse decodes a run's snapshot. It leaves out the fields that it cannot decode, and the methods of flow.Engine report such damage.
