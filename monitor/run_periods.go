@@ -55,6 +55,7 @@ func (m *monitor) loadPeriod(r *pageRequest, page loadedPage, execution *executi
 		return page, errPeriodNotKept
 	}
 	p.Shown = p.Periods[i]
+	p.Summary.DefinitionID = p.Shown.Workflow // the run may have moved since, and Payload.Type must match the period's values
 	p.EndedPeriod = r.query.Get("period")
 	p.HidesValues = m.runs.hasCustomCodec
 	m.setPeriodInput(p, d)
