@@ -68,7 +68,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		}
 	}
 	if err == nil && !a.changesConfirmed && c.affectedCount > 0 {
-		flag := "-yes"
+		flag := joinWords([]string{"-yes", a.impliedFlag}) // so that the change reaches the store of this preview
 		if a.line.hasSeparator {
 			flag += " before --"
 		}

@@ -46,7 +46,7 @@ func TestStreamPrintsItemsAndDiscards(t *testing.T) {
 	require.Empty(t, s.requireRun(t, "stream -queue slow silent", exitOK, "run silent has no items").out)
 	s.requireRun(t, "stream -queue slow missing", exitNotFound, "run missing not found")
 	s.requireRun(t, "stream -queue slow -follow missing", exitNotFound, "run missing not found")
-	s.requireRun(t, "stream retry", exitNotFound, "-queue slow")
+	s.requireRun(t, "stream -flow retry", exitNotFound, "-queue slow")
 	s.requireRun(t, "stream -outbox retry", exitUsage)
 	s.requireRun(t, "stream", exitUsage, "stream requires RUN")
 }

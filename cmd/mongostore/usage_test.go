@@ -48,7 +48,7 @@ func TestCommandHelpIncludesHints(t *testing.T) {
 func TestInvalidCommandLinesAreRejected(t *testing.T) {
 	t.Parallel()
 	addr := startClosingServer(t)
-	uri := "mongodb://ann:s3cr3t@" + addr
+	uri := "mongodb://ann:s3cr3t@" + addr + "/?serverSelectionTimeoutMS=1"
 	for _, c := range []struct{ args, want string }{
 		{"nothing", "unknown command"},
 		{uri, "unknown command"},

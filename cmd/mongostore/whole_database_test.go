@@ -73,7 +73,7 @@ func TestQueueWhoseWorkerNeverStartedIsFound(t *testing.T) {
 
 	_, err = s.coll("flow_mail_executions").UpdateByID(t.Context(), "a", bson.M{"$unset": bson.M{"run": ""}}) // absent in older runs
 	require.NoError(t, err)
-	s.requireRun(t, "show a", exitNotFound, "use -queue mail")
+	s.requireRun(t, "show a -flow=false", exitNotFound, "use -queue mail")
 }
 
 func TestMonitorNoticesNewParts(t *testing.T) {
