@@ -31,6 +31,9 @@ type app struct {
 	skipsDisputedStatuses bool     // the execution store treats a status on which Setup calls disagree as unfinished
 	skippedStatuses       []string // those statuses, once the store is open
 
+	impliedFlag            string // the flag that selectOnlyStore has applied, if any
+	mustNameExecutionStore bool   // a suggested command needs -flow=false to select the execution store
+
 	commands     []subcommand // same as the package variable subcommands; a subcommand that used that would cause an initialization cycle
 	line         commandLine
 	uriSource    string   // the flag or variable that set uri
@@ -38,6 +41,7 @@ type app struct {
 	foundNothing bool     // a listing was empty
 
 	client         *mongo.Client
+	connectErr     error             // of the first try to connect and to find the store
 	executionStore *mongostore.Store // nil until the execution store is opened
 	deleteCounter  deleteCounter
 	readsSecondary atomic.Bool // the connection is direct, and its server is a secondary
@@ -85,7 +89,11 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 		return a.printVersion()
 	}
 	if err == nil {
-		err = cmp.Or(a.line.rejectBlankFlags(), a.selectQueue(cmd), a.validateArgs(cmd, a.line.flags, a.line.args), a.validateIDsFlag())
+		err = cmp.Or(a.line.rejectBlankFlags(), a.selectQueue(cmd), validateArgCount(cmd, a.line.args), a.validateIDsFlag())
+	}
+	if err == nil {
+		a.selectOnlyStore(ctx)
+		err = a.validateStoreFlags(a.useOutbox)
 	}
 	if err != nil {
 		return a.printHelpOrWrapUsageError(err, cmd)
@@ -97,7 +105,7 @@ func (a *app) runSubcommand(ctx context.Context, cmd *subcommand, words []string
 	}
 	err = act(ctx, a, args)
 	a.noteQueuesWithResults(ctx, act, err)
-	return err
+	return a.nameStoreWithID(ctx, args, err)
 }
 
 // unknownCommandError does not repeat name in the error, because a misplaced argument may be a connection string with a password.
@@ -130,20 +138,22 @@ var isOutboxOnlyFlag = map[string]bool{
 	"handler": true, "key": true, "type": true, "dead": true,
 }
 
-// validateArgs rejects flags that do not apply to the selected store, and a wrong number of arguments.
-func (a *app) validateArgs(cmd *subcommand, flags *flag.FlagSet, args []string) (err error) {
-	flags.Visit(func(f *flag.Flag) {
+// validateStoreFlags rejects flags that do not apply to the outbox, or to the other stores.
+func (a *app) validateStoreFlags(useOutbox bool) (err error) {
+	a.line.flags.Visit(func(f *flag.Flag) {
 		switch forOutbox, storeSpecific := isOutboxOnlyFlag[f.Name]; {
-		case cmd.impliesFlow: // a subcommand for runs may reuse a name: the -key of signal does not need -outbox
-		case storeSpecific && forOutbox && !a.useOutbox:
+		case a.line.cmd.impliesFlow: // a subcommand for runs may reuse a name: the -key of signal does not need -outbox
+		case storeSpecific && forOutbox && !useOutbox:
 			err = usageErrorf("-%s requires -outbox", f.Name)
-		case storeSpecific && !forOutbox && a.useOutbox:
+		case storeSpecific && !forOutbox && useOutbox:
 			err = usageErrorf("-%s cannot be used with -outbox", f.Name)
 		}
 	})
+	return err
+}
+
+func validateArgCount(cmd *subcommand, args []string) error {
 	switch {
-	case err != nil:
-		return err
 	case len(args) < cmd.minArgs:
 		return usageErrorf("%s requires %s", cmd.name, cmd.argsSynopsis)
 	case cmd.maxArgs >= 0 && len(args) > cmd.maxArgs:

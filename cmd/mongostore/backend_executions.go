@@ -229,7 +229,8 @@ func pendingEntries(inspection *mongostore.Inspection) (all []pendingOrDeadEntry
 }
 
 func notFoundError(noun, id, listCommand string) error {
-	return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", "run `" + listCommand + "` to list the IDs"}
+	fix := "run `" + listCommand + "` to list the IDs"
+	return &missingItemError{&exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", fix}, id}
 }
 
 func (x *executionBackend) requeue(ctx context.Context, batch []pendingOrDeadEntry) (int, error) {

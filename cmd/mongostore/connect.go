@@ -26,11 +26,22 @@ const (
 	driverAppName          = "mongostore command" // identifies this client in the server log
 )
 
-// connect creates the client and selects the database. It does not wait for a server, unless verifyAmbiguousHost needs to ping it.
+// connect creates the client at its first call, and prints the warnings.
 func (a *app) connect(ctx context.Context) error {
-	if a.client != nil {
-		return nil
+	if a.client == nil && a.connectErr == nil {
+		a.connectErr = a.createClient(ctx)
 	}
+	if a.connectErr == nil || a.toExitError(a.connectErr).exitCode != exitUsage {
+		for _, warning := range a.warnings {
+			a.logf("%s", warning)
+		}
+		a.warnings = nil
+	}
+	return a.connectErr
+}
+
+// createClient also selects the database. It does not wait for a server, unless verifyAmbiguousHost needs to ping it.
+func (a *app) createClient(ctx context.Context) error {
 	a.uri = admin.TrimInvisible(a.uri)
 	if a.uri == "" {
 		return usageErrorf("no connection string: set MONGOSTORE_URI, MONGODB_URI or -uri; see `mongostore help`")
@@ -54,10 +65,6 @@ func (a *app) connect(ctx context.Context) error {
 		return usageErrorf("no database: set MONGOSTORE_DB or -db to the application's Config.Database; " +
 			"if an earlier release ran without one, the data is in harel")
 	}
-	for _, warning := range a.warnings {
-		a.logf("%s", warning)
-	}
-	a.warnings = nil
 	return nil
 }
 

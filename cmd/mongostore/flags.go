@@ -256,3 +256,11 @@ func (c *commandLine) isSet(name string) bool {
 	on, _ := strconv.ParseBool(c.given[name])
 	return on
 }
+
+// hasAnyFlag reports whether the command line has one of the named flags, with any value.
+func (c *commandLine) hasAnyFlag(names ...string) bool {
+	return slices.ContainsFunc(names, func(name string) bool {
+		_, isGiven := c.given[name]
+		return isGiven
+	})
+}

@@ -17,7 +17,7 @@ const overviewTemplate = `mongostore inspects and repairs the MongoDB data of th
   mongostore show ID       show an execution and why it is waiting
   mongostore dead -causes  count dead letters by cause
 Commands ("help all" describes each in a line, and "help COMMAND" in full):
-%sGlobal flags:
+%sGlobal flags (the first two are needed only if several stores are in use):
   -outbox  operate on the events of package outbox instead of executions
   -flow    operate on workflow runs; -queue NAME selects a named queue
   -json    print one JSON value per line

@@ -23,6 +23,8 @@ func (a *app) storeCommand(args string) string {
 func (a *app) queueCommand(args string) string {
 	line := a.databaseCommand(args)
 	switch {
+	case !a.useFlow && a.mustNameExecutionStore:
+		return line + " -flow=false"
 	case !a.useFlow:
 		return line
 	case a.queueName == "" && a.setVariables["MONGOSTORE_QUEUE"]:

@@ -199,21 +199,9 @@ func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err er
 	}
 }
 
-// executionNotFoundError returns the error for an ID that the selected store lacks. If a queue has a run with
-// that ID, the error names the flag that the user forgot.
-func (a *app) executionNotFoundError(ctx context.Context, id string) error {
-	noun := "execution"
-	if a.useFlow {
-		noun = "run"
-	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	for _, queue := range a.probeQueues(ctx) {
-		if a.queueHasRun(ctx, queue, id) {
-			fix := "use " + a.describeQueueFlag(queue) + " for the workflow run with this ID"
-			return &exitError{exitNotFound, noun + " " + shellQuoteID(id) + " not found", fix}
-		}
-	}
+// executionNotFoundError returns the error for an ID that the selected store or queue lacks.
+func (a *app) executionNotFoundError(_ context.Context, id string) error {
+	noun, _ := a.itemNouns()
 	return notFoundError(noun, id, a.queueCommand("list"))
 }
 

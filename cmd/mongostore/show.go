@@ -25,7 +25,7 @@ var showCmd = subcommand{
 	maxArgs:               1,
 	defineFlags:           showCommand,
 	triesQueuesIfNotFound: true,
-	summary:               "show an execution: why it is waiting, its pending entries and its state",
+	summary:               "show an execution or a run: why it is waiting, its entries and its data",
 	help:                  idWithLeadingDashHelp,
 }
 
@@ -190,7 +190,9 @@ func (d executionDetails) print(a *app) {
 	}
 	a.printEntries("pending entries, in delivery order", d.Pending)
 	a.printEntries("dead letters", d.Dead)
-	a.printJSONSection("state", d.State)
+	if !a.useFlow { // a run's state is the engine's internal JSON
+		a.printJSONSection("state", d.State)
+	}
 }
 
 func (a *app) printHeadingIfAny(rows int, heading string) {
@@ -214,19 +216,23 @@ func (a *app) printEntries(title string, all []pendingOrDeadEntry) {
 	}
 }
 
-// printJSONSection prints a titled section with the first 40 lines of the indented JSON, or nothing if that is empty or invalid.
+// printJSONSection prints a titled section with the first 40 lines of the indented JSON, or nothing if that is empty or invalid. It cuts
+// long lines even for a pipe, because one string can have megabytes.
 func (a *app) printJSONSection(title string, state json.RawMessage) {
 	text, ok := codec.IndentJSON(state, "")
 	if !ok {
 		return
 	}
 	a.printf("\n%s\n", title)
-	const maxLines = 40
+	const (
+		maxLines     = 40
+		maxLineRunes = 1000
+	)
 	lines := 0
 	for l := range strings.SplitSeq(text, "\n") {
 		lines++
 		if lines <= maxLines {
-			a.printf("%s\n", a.fitToTerminalWidth(l, 0))
+			a.printf("%s\n", a.fitToTerminalWidth(truncate(l, maxLineRunes), 0))
 		}
 	}
 	if lines > maxLines {

@@ -19,6 +19,7 @@ type periodRow struct {
 	EndedAt   time.Time `json:"ended_at"`
 	EndedBy   string    `json:"ended_by"`
 	Status    string    `json:"status,omitempty"`
+	Workflow  string    `json:"workflow"`
 }
 
 // showPeriod prints the run's flow.Period with this number, or the current period if number is 0. If call is not empty, it prints only the
@@ -78,7 +79,7 @@ func (d *runDetails) printPeriod(a *app, id string) {
 	a.printf("%s, period %d\n", shellQuoteID(id), d.Period)
 	for _, p := range d.EndedPeriods {
 		if p.Number == d.Period {
-			a.printf("  %s\n", p.summary())
+			a.printf("  %s\n", p.summary(d.hasMoved))
 		}
 	}
 	if d.MissingCheckpoints > 0 {
@@ -89,21 +90,13 @@ func (d *runDetails) printPeriod(a *app, id string) {
 	d.printCheckpoints(a)
 }
 
-func (d *runDetails) printInput(a *app) {
-	switch {
-	case d.MissingInput:
-		a.printf("\nthe input was not kept\n")
-	case d.Input == nil:
-		a.printf("\nthe input is not shown, because it cannot be decoded without the application's codec\n")
-	default:
-		a.printJSONSection("input", d.Input)
-	}
-}
-
-func (p periodRow) summary() string {
+func (p periodRow) summary(namesWorkflow bool) string {
 	text := formatTime(p.StartedAt) + " to " + formatTime(p.EndedAt) + ", ended by " + p.EndedBy
 	if p.Status != "" {
 		text += ", after it was " + p.Status
+	}
+	if namesWorkflow {
+		text += ", in workflow " + p.Workflow
 	}
 	return escapeLine(text)
 }
@@ -126,6 +119,6 @@ func (d *runDetails) printEndedPeriods(a *app) {
 		a.printf("... %d earlier; use -json to show all\n", omitted)
 	}
 	for _, p := range d.EndedPeriods[omitted:] {
-		a.printf("%3d  %s\n", p.Number, p.summary())
+		a.printf("%3d  %s\n", p.Number, p.summary(d.hasMoved))
 	}
 }

@@ -39,13 +39,17 @@ type runDetails struct {
 	Period             int                 `json:"period"`
 	EndedPeriods       []periodRow         `json:"ended_periods,omitempty"`
 	MissingCheckpoints int                 `json:"missing_checkpoints,omitempty"`
-	Input              json.RawMessage     `json:"input,omitempty"`         // only with -period
+	Input              json.RawMessage     `json:"input,omitempty"`
+	Result             json.RawMessage     `json:"result,omitempty"`
 	MissingInput       bool                `json:"missing_input,omitempty"` // only with -period
 	KeysByCall         map[string]string   `json:"idempotency_keys,omitempty"`
 
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 
 	signalGroups runquery.SignalGroups
+
+	isDone   bool // the run has a result
+	hasMoved bool // the run's periods may differ in their workflow
 
 	blockWithRemedy string // the error that blocks the run, if it names a remedy
 }
@@ -102,6 +106,7 @@ func newRunDetails(run *flow.Description) *runDetails {
 	}
 	for _, period := range run.EndedPeriods {
 		d.EndedPeriods = append(d.EndedPeriods, periodRow(period))
+		d.hasMoved = d.hasMoved || period.Workflow != run.Summary.DefinitionID
 	}
 	for _, call := range openActionCalls(run) {
 		addKey(call)
@@ -150,13 +155,16 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	var stored runformat.State
 	_ = json.Unmarshal(d.State, &stored) // Describe has already failed if the snapshot is damaged
 	d.runDetails = newRunDetails(run)
+	d.Input = jsonOfPayload(stored.Input)
+	d.Result = jsonOfPayload(stored.Result)
+	d.isDone = d.Status == runformat.Done
 	d.Cancellation = a.explainCancellation(d.ID, d.Status, &stored)
 	d.limitByCall = map[string]string{}
 	for _, t := range waitingTicketsOf(d.State) {
 		d.limitByCall[t.CallName()] = t.Limit
 	}
 	if stored.Published != nil {
-		_ = json.Unmarshal([]byte(stored.Published.JSON), &d.PublishedState) // stays empty if it needs the application's Codec
+		d.PublishedState = jsonOfPayload(*stored.Published)
 	}
 	for _, q := range stored.UnansweredRequests() {
 		d.UnansweredRequests = append(d.UnansweredRequests, requestRow{q.Name, q.Key})
@@ -258,8 +266,8 @@ func (d executionDetails) awaitedCalls() string {
 	return joinFirst(append(selects, others...))
 }
 
-// print writes the remedy for a block, the actions, the state, the latest checkpoints and attempts, the pending calls, requests and
-// signals, and the latest items.
+// print writes the remedy for a block, the actions, the input, the result, the state, the latest checkpoints and attempts, the pending
+// calls, requests and signals, and the latest items.
 func (d *runDetails) print(a *app) {
 	const maxRows = 20
 	if d.blockWithRemedy != "" { // other advice would compete with the remedy
@@ -271,6 +279,10 @@ func (d *runDetails) print(a *app) {
 		a.printf("\n%s\n", d.Cancellation)
 	}
 	d.printEffects(a)
+	d.printInput(a)
+	if d.isDone {
+		a.printValue("result", d.Result)
+	}
 	a.printJSONSection("published state", d.PublishedState)
 	d.printEndedPeriods(a)
 	d.printCheckpoints(a)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"slices"
 	"strings"
 
 	"github.com/execstore/mongostore"
@@ -75,11 +76,15 @@ func (a *app) startChange(workflow, id string, input json.RawMessage, opts flow.
 	return runChange{
 		createsRun: true, perform: start,
 		check: func(ctx context.Context, x *executionBackend, run *mongostore.Inspection) error {
-			err := a.checkNamesOfStart(run.Summary, workflow, id, opts)
+			old := run.Summary
+			if slices.Contains(runformat.Parse(run.Data).Workflows, workflow) { // the ID of a moved run belongs to each of its workflows
+				old.DefinitionID = workflow
+			}
+			err := a.checkNamesOfStart(old, workflow, id, opts)
 			if err != nil {
 				return err
 			}
-			err = x.checkStart(run.Summary, workflow, opts)
+			err = x.checkStart(old, workflow, opts)
 			skip, isSkipped := errors.AsType[*skipError](err)
 			if isSkipped && skip.exitCode == exitOK && a.changesConfirmed { // only Start can tell whether the input repeats the run's
 				return cmp.Or(start(ctx, x.engine, id), err)
