@@ -82,7 +82,8 @@ func (s subscription) requireMonth(n int, subscribedAt time.Time) {
 	require.Equal(t, began, d.Checkpoints[3].At)
 	require.Equal(t, began.Add(s.month), d.Checkpoints[4].At)
 	require.Equal(t, s.month, d.Checkpoints[4].Duration)
-	require.Contains(t, d.EndedPeriods, flow.Period{Number: n, StartedAt: began, EndedAt: began.Add(s.month), EndedBy: "ContinueAsNew"})
+	require.Contains(t, d.EndedPeriods,
+		flow.Period{Number: n, StartedAt: began, EndedAt: began.Add(s.month), EndedBy: "ContinueAsNew", Workflow: "subscription"})
 }
 
 func (f *fixture) describePeriod(e *flow.Engine, number int) *flow.Description {
@@ -252,7 +253,7 @@ func TestRerunAndRewindEndAPeriod(t *testing.T) {
 					f.drain(worker)
 					f.requirePeriods(caller, end.kept...)
 					d := f.describePeriod(caller, i+1)
-					require.Equal(t, flow.Period{Number: i + 1, StartedAt: began, EndedAt: ended, EndedBy: end.by, Status: "DONE"},
+					require.Equal(t, flow.Period{Number: i + 1, StartedAt: began, EndedAt: ended, EndedBy: end.by, Status: "DONE", Workflow: "counter"},
 						d.EndedPeriods[len(end.kept)-1])
 					require.Equal(t, []string{"step count", "signal item#1"}, namesOfCheckpoints(d))
 					require.Equal(t, i+1, valueOfCheckpoint[int](t, d.Checkpoints[0]))
@@ -282,7 +283,7 @@ func TestStartOverEndsAPeriod(t *testing.T) {
 			require.Equal(t, item, valueOfCheckpoint[string](t, d.Checkpoints[1]))
 		}
 		now := f.clock.Now()
-		require.Equal(t, flow.Period{Number: 3, StartedAt: now, EndedAt: now, EndedBy: "Rerun", Status: "DONE"},
+		require.Equal(t, flow.Period{Number: 3, StartedAt: now, EndedAt: now, EndedBy: "Rerun", Status: "DONE", Workflow: "counter"},
 			f.describe(worker, "r").EndedPeriods[2])
 	})
 }

@@ -19,7 +19,9 @@ func TestValuesOfAPeriodHaveTheTypeOfItsWorkflow(t *testing.T) {
 	_, err := old.Start(t.Context(), "r", "card")
 	require.NoError(t, err)
 	r.Drain(t)
-	pages := monitor.New(r.Engine.Store(), monitor.Options{Payload: func(p monitor.Payload) string { return "value of " + p.Type }})
+	opts := allActions
+	opts.Payload = func(p monitor.Payload) string { return "value of " + p.Type }
+	pages := monitor.New(r.Engine.Store(), opts)
 
 	text := requireText(t, pages, linkTo(t, pages, runURL("r"), "Period 1<"), "value of old")
 

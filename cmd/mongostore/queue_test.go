@@ -88,6 +88,7 @@ func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "r")
+	s.useOutboxToo(t)
 	for _, line := range []string{"show r", "show -flow r", "cancel r", "doctor -queue other"} {
 		r := s.run(t, strings.Fields(line)...)
 		require.NotEqual(t, exitOK, r.code, line)
@@ -190,6 +191,7 @@ func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "retry", "-a b")
+	s.useOutboxToo(t)
 	requireHints := func(codeOfListings int) {
 		for line, code := range map[string]int{
 			"list -begins '-a ' -status WAITING -status DONE -ids": codeOfListings, "-json stuck -limit 1": codeOfListings,

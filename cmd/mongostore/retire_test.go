@@ -67,7 +67,7 @@ func TestRetireRefusals(t *testing.T) {
 	_, err := store.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"mailer"}, LeaseFor: time.Hour})
 	require.NoError(t, err)
 
-	s.requireRun(t, "retire fax -yes", exitUsage, "requires -outbox")
+	s.requireRun(t, "retire -flow=false fax -yes", exitUsage, "requires -outbox")
 	s.requireRun(t, "retire -flow fax -yes", exitUsage, "requires -outbox")
 	s.requireRun(t, "retire -outbox mailer:e -yes", exitUsage, "colon")
 	s.requireRun(t, "retire -outbox Fax -yes", exitNotFound, "the recorded handlers are fax")

@@ -28,6 +28,14 @@ func newOnlyRunsFixture(t *testing.T, queue string) (*flowFixture, *mongostore.S
 	return s, store
 }
 
+// useOutboxToo keeps commands from assuming the fixture's only other store.
+func (s *fixture) useOutboxToo(t *testing.T) {
+	t.Helper()
+	require.NoError(t, s.db.CreateCollection(t.Context(), "outbox_deliveries"))
+	_, err := s.db.Collection("outbox_keys").InsertOne(t.Context(), bson.M{"_id": "k", "n": 1})
+	require.NoError(t, err)
+}
+
 func TestCommandsUseTheOnlyQueueInUse(t *testing.T) {
 	t.Parallel()
 	for queue, flag := range map[string]string{"": "-flow", "mail": "-queue mail"} {

@@ -26,6 +26,8 @@ var intendedBreaks = []string{
 	"- ./monitor.Options.RepairActions: removed",
 	"- ./outbox.Config.StrictAppend: removed",
 	"- Config.ProcessedMax: removed",
+	"- ./flow.(*Action[In, Out]).Do: changed from func(*Context, string, In) (Out, error) " +
+		"to func(*Context, string, In, ...StepOptions) (Out, error)",
 }
 
 // TestAPI fails if apidiff finds any other incompatible change in a public package since the latest release.

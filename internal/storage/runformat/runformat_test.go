@@ -27,7 +27,7 @@ func TestParseReadsTheFieldsThatFlowStores(t *testing.T) {
 			Blocked: runformat.CallState{Pending: true},
 		},
 		Result: value, Signals: []runformat.Signal{{Name: "note", Payload: value}}, Cancel: true, Parent: runformat.ParentLink{Queue: "q"},
-		TimedOut: true, Tickets: []runformat.IssuedTicket{{ID: "t", State: runformat.TicketWaiting}},
+		TimedOut: true, Tickets: []runformat.IssuedTicket{{ID: "t", State: runformat.TicketWaiting}}, Workflows: []string{"a", "b"},
 	}}
 	data, err := json.Marshal(stored)
 	require.NoError(t, err)
