@@ -74,7 +74,7 @@ func resumeCommand(*flag.FlagSet) commandFunc {
 // selectQueueIfOnlyRuns lets the user omit -flow. It selects the queue if the first ID names a run of that queue, and no ID names an
 // execution of the execution store.
 func (a *app) selectQueueIfOnlyRuns(ctx context.Context, ids []string) error {
-	if a.useFlow || !validQueueName.MatchString(a.queueName) {
+	if a.useFlow || a.mustNameExecutionStore || !validQueueName.MatchString(a.queueName) {
 		return nil
 	}
 	if err := a.connectAndValidateNames(ctx); err != nil {

@@ -79,6 +79,7 @@ func TestStoreStaysInUseWhileItIsEmpty(t *testing.T) {
 	s.requireRun(t, "delete ok -yes", exitOK, "1 execution")
 
 	s.requireRun(t, "delete fail -yes", exitNotFound, "use -flow for")
+	s.requireRun(t, "resume fail -flow=false", exitNotFound, "use -flow for")
 	s.requireRun(t, "purge -older 1d -yes", exitOK, "0 of 0 finished executions")
 }
 
