@@ -89,7 +89,10 @@ func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "r")
 	s.useOutboxToo(t)
-	for _, line := range []string{"show r", "show -flow r", "cancel r", "doctor -queue other"} {
+	for _, line := range []string{"show r", "show -flow r", "cancel r"} {
+		s.requireRun(t, line, exitNotFound, "does not exist: use -queue slow for the workflow run")
+	}
+	for _, line := range []string{"show absent", "show -flow absent", "cancel absent", "doctor -queue other"} {
 		r := s.run(t, strings.Fields(line)...)
 		require.NotEqual(t, exitOK, r.code, line)
 		require.Contains(t, strings.Join(strings.Fields(r.out+r.err), " "), "try -db "+s.db.Name()+" -queue slow", line)

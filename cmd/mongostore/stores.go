@@ -64,15 +64,15 @@ func (a *app) findStores(ctx context.Context) (stores []foundStore, _ error) {
 }
 
 // storeOfCollection recognizes the main collection of a store with any prefix. The application may have its own "deliveries", so the store
-// must also have a collection of notifications.
+// must have its other collections too.
 func storeOfCollection(name string, all []string) (_ foundStore, ok bool) {
-	for suffix, kind := range map[string]storeKind{"executions": executionStoreKind, "deliveries": outboxKind} {
-		prefix, isMain := strings.CutSuffix(name, suffix)
-		if isMain && !isLimitsPrefix(prefix) && slices.Contains(all, prefix+notify.Collection) {
-			return foundStore{kind: kind, prefix: prefix, hasOtherPrefix: true}, true
-		}
+	if prefix, isMain := strings.CutSuffix(name, "executions"); isMain {
+		ok = !isLimitsPrefix(prefix) && slices.Contains(all, prefix+notify.Collection)
+		return foundStore{kind: executionStoreKind, prefix: prefix, hasOtherPrefix: true}, ok
 	}
-	return foundStore{}, false
+	prefix, isMain := strings.CutSuffix(name, "deliveries")
+	ok = isMain && prefix != "" && slices.Contains(all, prefix+notify.Collection) && slices.Contains(all, prefix+"keys")
+	return foundStore{kind: outboxKind, prefix: prefix, hasOtherPrefix: true}, ok
 }
 
 func (s foundStore) hasSameCollections(other foundStore) bool {

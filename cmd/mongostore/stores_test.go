@@ -130,6 +130,7 @@ func TestCommandsUseTheOutboxUntilAnotherStoreIsInUse(t *testing.T) {
 	s.requireRun(t, "retire mailer", exitDryRun, "using -outbox, because")
 	require.Empty(t, s.requireRun(t, "list -label a=b -ids", exitOK).out)
 	s.requireRun(t, "purge -older 1d -prefix typo_", exitNotFound)
+	s.requireRun(t, "purge -older 1d -outbox-prefix typo_", exitOK, "finished executions")
 
 	commit(t, store, order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{})
 
