@@ -35,6 +35,9 @@ type Description struct {
 	UnreadSignals int
 	// RejectedSignals are the signals that a wait cannot read, and the discarded ones.
 	RejectedSignals []RejectedSignal
+	// Differences are all known differences that block the run, if Engine.AcceptDifferences can end the block. AcceptedDifferences are
+	// those that it has accepted in the current period. Both are sorted.
+	Differences, AcceptedDifferences []Difference
 	// DeadLetter is the cause, if the run is no longer retried because it kept crashing its process. See Resume.
 	DeadLetter string
 	// Items are the latest 100 items of the run's stream, oldest first. Unlike Engine.Stream, Describe does not wait for more.
@@ -73,9 +76,9 @@ type Attempt struct {
 	Error string
 }
 
-// RejectedSignal is a signal that a wait cannot read. It stays unread, and blocks the run until a deploy fixes the type or
-// Engine.DiscardSignals drops it. A request of Engine.Ask is dropped at once. Any signal that was discarded is listed too, with an Error
-// that begins with "was discarded".
+// RejectedSignal is a signal that a wait cannot read. It stays unread, and blocks the run until a deploy fixes the type, or
+// Engine.SupplySignal or DiscardSignals drops it. A request of Engine.Ask is dropped at once. Any signal that was discarded is listed too,
+// with an Error that begins with "was discarded".
 type RejectedSignal struct {
 	// Name is the signal's name, and Error is the reason, cut at about 300 bytes.
 	Name, Error string
@@ -208,6 +211,8 @@ func (e *Engine) describeCurrent(ctx context.Context, r *run, stored *mongostore
 		d.Pending = sortedByName(append(r.pendingCalls(r.unfinishedChildren(checkpoints)), r.pendingDelayAndDeadline()...))
 	}
 	d.describeSignals(r, consumed)
+	d.Differences = exportDifferences(r.CurrentDifferences())
+	d.AcceptedDifferences = exportDifferences(r.CurrentAccepted().All)
 	if len(stored.Dead) > 0 {
 		d.DeadLetter = stored.Dead[0].Cause
 	}

@@ -23,6 +23,7 @@ type dryRunNotes struct {
 	stoppedAt      branchPathsByCall // the calls without a checkpoint at which branches have stopped
 	itemsByCall    map[string]string // the Origin.Item of each call in stoppedAt
 	awaitedSources map[string]bool   // the signals and children that each Select would wait for, by the names of their pending calls
+	deferredBugs   []error           // the bugs after which the dry run has gone on; see deferIfDifference
 	// These fields serve only CheckReplay.
 	stepsByName  map[string]*step
 	signalChecks []func() // each records whether an unread signal would hold one of the waits in stoppedAt
@@ -77,7 +78,8 @@ func (a *activation) runDry(opts dryRunOptions) dryRun {
 	defer d.stateMu.Unlock()
 	result := *d.dryRun
 	d.dryRun.dryRunNotes = dryRunNotes{} // after a timeout the workflow may still be running, and must not change the maps in result
-	result.bug = d.failure
+	result.bug = joinDifferences(result.deferredBugs, d.failure)
+	result.bug = result.withoutFalseDifferences()
 	result.childWaitCount = len(d.children.waitCounts)
 	result.expectedSignals = maps.Clone(d.signals.isExpected)
 	return result

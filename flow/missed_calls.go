@@ -38,7 +38,12 @@ func (a *activation) missedCallsBug(d dryRun, missed []string) error {
 		return nil
 	}
 	oldest := slices.MinFunc(missed, a.compareAge)
-	return a.missedCallBug(oldest, a.newCallBefore(d, oldest), a.remedyForMissedCalls(d, missed)+unorderedHint)
+	differences := make([]difference, len(missed))
+	for i, name := range missed {
+		differences[i].Call = name
+	}
+	bug := a.missedCallBug(oldest, a.newCallBefore(d, oldest), a.remedyForMissedCalls(d, missed)+unorderedHint)
+	return withDifferences(bug, differences...)
 }
 
 // compareAge orders calls by their checkpoints, oldest first.

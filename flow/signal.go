@@ -141,7 +141,8 @@ func (q *queue) unreadSignals(ctx context.Context, r *run) ([]signal, error) {
 	if len(r.Signals) == 0 {
 		return nil, nil
 	}
-	consumed, err := q.checkpoints.ReadConsumedSignals(mongox.WithoutSession(ctx), r.generationID(), r.Signals[0].Number)
+	oldest := slices.MinFunc(r.Signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) }) // a supplied one may be first
+	consumed, err := q.checkpoints.ReadConsumedSignals(mongox.WithoutSession(ctx), r.generationID(), oldest.Number)
 	return slices.DeleteFunc(slices.Clone(r.Signals), func(s signal) bool { return consumed[s.Number] }), err
 }
 

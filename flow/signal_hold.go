@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/base/codec"
-	"github.com/execstore/mongostore/internal/base/wait"
 )
 
 // An unread signal holds a wait if it has the wait's name but cannot be read, or if the wait would end while the signal's name is
@@ -135,7 +134,7 @@ func (st *signalState) findUnexpected(r *run, isLate func(time.Time) bool, isCan
 	defer a.stateMu.Unlock()
 	i := slices.IndexFunc(r.Signals, func(s signal) bool {
 		isTimely := !isLate(s.At) && (!isCancel || r.precedesCancellation(s))
-		return !st.isExpected[s.Name] && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s)
+		return !st.isExpected[s.Name] && !s.Excused && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s)
 	})
 	if i < 0 || r.holdsSchedule() {
 		return nil
@@ -179,19 +178,19 @@ func (st *signalState) blockingBugLocked(r *run) (bug *bugError, isOutdated bool
 		if !isUnread || h.cause == nil && st.isExpected[h.signal.Name] {
 			return nil, true
 		}
-		bug = cmp.Or(bug, h.toBug(r, call, st.activation.now()))
+		bug = cmp.Or(bug, h.toBug(r, call))
 	}
 	return bug, false
 }
 
-// toBug returns the error of a run whose wait is held. causes.ParseDifference and runformat.State.HasHeldWait parse its text.
-func (h hold) toBug(r *run, call string, now time.Time) *bugError {
-	const runbook = "docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
+// toBug returns the error of a run whose wait is held. causes.ParseDifference and runformat.State.HeldWait parse its text.
+func (h hold) toBug(r *run, call string) *bugError {
+	const howToSupply = "as timely in the monitor, or run: mongostore signal RUN NAME JSON -timely"
 	start := fmt.Sprintf("workflow %q holds the wait %q, because the signal %q", r.DefinitionID, call, h.signal.Name)
 	if h.cause == nil {
 		const format = "%s is unexpected\nIf it may come early or is never read, add c.ExpectSignals(%q) at the top of the workflow. " +
-			"The wait then fails, and the run may undo its actions.\nIf the awaited event has happened, supply its signal first: %s"
-		return &bugError{message: fmt.Sprintf(format, start, h.signal.Name, runbook)}
+			"The wait then fails, and the run may undo its actions.\nIf the awaited event has happened, supply its signal %s"
+		return &bugError{message: fmt.Sprintf(format, start, h.signal.Name, howToSupply)}
 	}
 	cause, _, _ := strings.Cut(h.cause.Error(), ": ") // omit the decoder's text, which may quote the payload
 	mismatch, isMismatch := errors.AsType[*json.UnmarshalTypeError](h.cause)
@@ -204,16 +203,7 @@ func (h hold) toBug(r *run, call string, now time.Time) *bugError {
 		cause = "cannot be read: " + renamed.Cause
 		remedy = "If the payload is right, give the field that name in its json tag, or tag it omitzero if it may be absent."
 	}
-	const correction = " Otherwise send a corrected signal with a new key, and then run: mongostore discard-signals RUN NAME"
-	switch deadline := wait.EarlierDeadline(r.Calls[call].Until, r.pendingDeadline()); {
-	case r.Cancel, !deadline.IsZero() && !now.Before(deadline):
-		remedy += " Otherwise supply a corrected signal as in " + runbook + ", because a new one would be late."
-	case deadline.IsZero():
-		remedy += correction
-	default: // an operator may read this text after the deadline
-		remedy += correction + "\nIf the wait's deadline has passed, that could undo the run's actions; see " + runbook + " instead."
-	}
-	return &bugError{message: fmt.Sprintf("%s %s\n%s", start, cause, remedy)}
+	return &bugError{message: fmt.Sprintf("%s %s\n%s Otherwise supply a corrected signal %s", start, cause, remedy, howToSupply)}
 }
 
 // noteWaitForCheck lets CheckReplay learn whether an unread signal would hold a wait at which the dry run stops.

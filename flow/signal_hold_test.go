@@ -92,8 +92,7 @@ func TestUnreadableSignalHoldsItsWaitAtOnce(t *testing.T) {
 		require.NoError(t, s.e.CheckReplay(s.ctx(), "r"), "the first wait can end")
 		s.drain(s.e)
 		s.requireBlocked(heldBy("signal paid#2", "paid")+"cannot be decoded into int", "1")
-		s.requireRemedy("send a corrected signal with a new key, and then run: mongostore discard-signals RUN NAME")
-		s.requireBlocked("\nIf the wait's deadline has passed, that could undo the run's actions", "1")
+		s.requireRemedy("supply a corrected signal as timely in the monitor, or run: mongostore signal RUN NAME JSON -timely")
 
 		s.discard("paid")
 
@@ -278,7 +277,7 @@ func TestHeldWaitTakesABackdatedSignal(t *testing.T) {
 
 		s.sendJSON("shipped", "7")
 		s.drain(s.e)
-		s.requireBlocked("because a new one would be late", "charge book")
+		s.requireBlocked("supply a corrected signal as timely", "charge book")
 
 		s.pause("r")
 		s.discard("shipped")

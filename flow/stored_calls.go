@@ -94,14 +94,14 @@ func (a *activation) storedCalls() []string {
 	return slices.AppendSeq(names, maps.Keys(a.history.All()))
 }
 
-// missedCalls returns the entries of calls that the dry run d has not reached. It omits a call that a rewind has kept through
-// Rewind.Except, if no replay has reached that call since. It adds childWaitCall if d has waited for fewer children than the stored run
-// has.
+// missedCalls returns the entries of calls that the dry run d has not reached. It omits an accepted call. It also omits a call that a
+// rewind has kept through Rewind.Except, if no replay has reached that call since. It adds childWaitCall if d has waited for fewer children
+// than the stored run has.
 func (a *activation) missedCalls(d dryRun, calls []string) []string {
 	waits := d.waits()
 	isExcepted := a.initial.unreachedExceptions()
 	calls = slices.DeleteFunc(calls, func(name string) bool {
-		if d.reached.has(name) || waits[name] {
+		if d.reached.has(name) || waits[name] || a.initial.hasAcceptedCall(name) {
 			return true
 		}
 		call := a.initial.currentCall(name)
@@ -128,6 +128,8 @@ func (a *activation) checkStoredCalls() error {
 	a.signals.isExpected = a.check.expectedSignals // so that a wait need not be held until another branch has replayed
 	if a.check.bug == nil {
 		a.check.bug = a.missedCallsBug(a.check, a.missedCalls(a.check, calls))
+	} else if len(differencesOf(a.check.bug)) > 0 { // the dry run has gone on to its end
+		a.check.bug = joinDifferences([]error{a.check.bug}, a.missedCallsBug(a.check, a.missedCalls(a.check, calls)))
 	}
 	if a.check.bug == nil {
 		return nil
@@ -199,7 +201,9 @@ func (c *Context) blockIfSourceIsLost(w waitCall) {
 	var stored []string
 	_ = json.Unmarshal([]byte(a.initial.Calls[w.name].Sources), &stored) // the text is empty for a new call, and in some older runs
 	current := w.sourceNames()
-	if i := slices.IndexFunc(stored, func(name string) bool { return !slices.Contains(current, name) }); i >= 0 {
-		c.stopIf(a.missedCallBug(w.name+": "+stored[i], "", remedyForLostSource(stored[i])))
+	for _, name := range stored {
+		if call := w.name + ": " + name; !slices.Contains(current, name) {
+			c.stopIf(a.missedCallUnlessAccepted(call, a.missedCallBug(call, "", remedyForLostSource(name))))
+		}
 	}
 }

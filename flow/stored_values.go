@@ -2,6 +2,7 @@ package flow
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -21,16 +22,19 @@ func decodeInput[In any](c *Context, input payload) In {
 	a := c.activation
 	if a.check.reached == nil { // otherwise the dry run has checked the input
 		const remedy = " If the input itself is wrong, terminate the run, and start another."
-		c.stopIf(lostMemberBug(a, input, in, fmt.Sprintf("the input of workflow %q", a.initial.DefinitionID), remedy))
+		subject := fmt.Sprintf("the input of workflow %q", a.initial.DefinitionID)
+		c.stopIf(a.deferIfDifference(lostMemberBug(a, input, in, runformat.InputCall, subject, remedy)))
 	}
 	return in
 }
 
 // mustCheckValue reports whether the named checkpoint's value may lose a member. It cannot if the dry run has checked it, or if this
-// activation has encoded it. The dry run may stop before an exception of a rewind, and a child's result may arrive after it.
+// activation has encoded it. The dry run may stop before an exception of a rewind or an accepted call, and a child's result may arrive
+// after it.
 func (a *activation) mustCheckValue(name string) bool {
 	r := a.initial
-	return !a.check.reached.has(name) && (a.isDryRun() || r.IsUndoing() || isChildResult(name) || len(r.CurrentExceptions().Unreached) > 0)
+	mayStopEarly := len(r.CurrentExceptions().Unreached) > 0 || len(r.CurrentAccepted().All) > 0
+	return !a.check.reached.has(name) && (a.isDryRun() || r.IsUndoing() || isChildResult(name) || mayStopEarly)
 }
 
 // decodeCheckpoint decodes the value of cp. It returns a bug if the value does not decode, or would lose a JSON member. A signal may have
@@ -54,11 +58,11 @@ func decodeCheckpoint[T any](a *activation, cp *checkpoint) (T, error) {
 	if cp.Kind == runlog.KindAction { // the function no longer sets that field, so it would pass another input
 		remedy = " At each call with that type, also pass the stored input: if old, ok := action.StoredInput(c, name); ok { in = old }"
 	}
-	err = lostMemberBug(a, cp.Data, v, subject, remedy)
+	err = lostMemberBug(a, cp.Data, v, cp.Name, subject, remedy)
 	if err != nil && cp.Kind == runlog.KindSignal { // cp.Read alone would not do, because it also has the fields that the payload lacked
-		err = lostMemberBug(a, cp.Read, v, subject, "")
+		err = lostMemberBug(a, cp.Read, v, cp.Name, subject, "")
 	}
-	return v, err
+	return v, a.deferIfDifference(err)
 }
 
 // checkOpenActions checks the stored input and result of each action that may still be attempted or undone. It returns a bug if such a
@@ -68,16 +72,20 @@ func (a *activation) checkOpenActions() error {
 	if !a.history.HasActions() || a.check.reached != nil { // the dry run has checked them
 		return nil
 	}
+	var bugs []error
 	for _, action := range a.actions() {
 		def := a.actionsByName[action.Action]
 		if def != nil && (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) {
 			record := a.history.Get(runformat.ActionKind.Call(action.Step))
-			if err := def.checkValues(a, record, a.history.Get(a.initial.currentCall(record.Name))); err != nil {
-				return err
+			err := def.checkValues(a, record, a.history.Get(a.initial.currentCall(record.Name)))
+			if len(differencesOf(err)) > 0 {
+				bugs = append(bugs, err)
+			} else if err != nil {
+				return joinDifferences(bugs, err)
 			}
 		}
 	}
-	return nil
+	return joinDifferences(bugs, nil)
 }
 
 func checkActionValues[In, Out any](a *activation, record, result *checkpoint) (err error) {
@@ -86,39 +94,52 @@ func checkActionValues[In, Out any](a *activation, record, result *checkpoint) (
 			err = bugf("the action of %q cannot decode its values: panic: %v", record.Name, p)
 		}
 	}()
-	if _, err = decodeCheckpoint[In](a, record); err == nil && result != nil {
-		_, err = decodeCheckpoint[Out](a, result)
+	_, inErr := decodeCheckpoint[In](a, record)
+	if result == nil || inErr != nil && len(differencesOf(inErr)) == 0 {
+		return inErr
+	}
+	_, err = decodeCheckpoint[Out](a, result)
+	if inErr != nil {
+		return joinDifferences([]error{inErr}, err)
 	}
 	return err
 }
 
-// lostMemberBug returns a bug if decoded lacks a member of stored. The error omits the member's value, which Config.Codec may encrypt.
-func lostMemberBug[T any](a *activation, stored payload, decoded T, subject, remedy string) error {
-	path, isLost, err := findLostMember(a, stored, decoded)
+// lostMemberBug returns a bug if decoded lacks a member of stored, the value of the named call, and that loss is not accepted. The error
+// omits the member's value, which Config.Codec may encrypt.
+func lostMemberBug[T any](a *activation, stored payload, decoded T, call, subject, remedy string) error {
+	paths, err := findLostMembers(a, stored, decoded)
 	if err != nil {
 		return bugf("%s %v", subject, err)
 	}
-	if !isLost {
-		return nil
-	}
-	return bugf("%s has the member %q, which the type %v would lose\n"+
-		"Keep a field with that JSON name until these runs have finished, and use it if it is set.%s",
-		subject, path, reflect.TypeFor[T](), remedy)
-}
-
-// findLostMember returns the path of a member of stored that decoded lacks.
-func findLostMember[T any](a *activation, stored payload, decoded T) (path string, isLost bool, _ error) {
-	before, after, err := a.toComparableJSON(unpackPayload(stored), decoded)
-	if err != nil {
-		return "", false, fmt.Errorf("cannot be encoded again as %v: %w", reflect.TypeFor[T](), err)
-	}
-	path, isLost = codec.FindLostMember(before, after, reflect.TypeFor[T]())
-	if isLost && unpackPayload(stored).JSON != "" { // an older value may be stored without calling the marshalers that have pointer receivers
-		if older, err := json.Marshal(decoded); err == nil {
-			_, isLost = codec.FindLostMember(before, older, reflect.TypeFor[T]())
+	var lost []difference
+	for _, path := range paths {
+		if d := (difference{Call: call, Member: cmp.Or(path, `""`)}); !a.initial.HasAccepted(d) { // JSON allows an empty name
+			lost = append(lost, d)
 		}
 	}
-	return path, isLost, nil
+	if len(lost) == 0 {
+		return nil
+	}
+	return withDifferences(bugf("%s has the member %q, which the type %v would lose\n"+
+		"Keep a field with that JSON name until these runs have finished, and use it if it is set.%s",
+		subject, lost[0].Member, reflect.TypeFor[T](), remedy), lost...)
+}
+
+// findLostMembers returns the paths of the members of stored that decoded lacks.
+func findLostMembers[T any](a *activation, stored payload, decoded T) ([]string, error) {
+	before, after, err := a.toComparableJSON(unpackPayload(stored), decoded)
+	if err != nil {
+		return nil, fmt.Errorf("cannot be encoded again as %v: %w", reflect.TypeFor[T](), err)
+	}
+	paths := codec.FindLostMembers(before, after, reflect.TypeFor[T]())
+	// An older value may be stored without calling the marshalers that have pointer receivers.
+	if len(paths) > 0 && unpackPayload(stored).JSON != "" {
+		if older, err := json.Marshal(decoded); err == nil && len(codec.FindLostMembers(before, older, reflect.TypeFor[T]())) == 0 {
+			return nil, nil
+		}
+	}
+	return paths, nil
 }
 
 // toComparableJSON returns a stored value and the encoding of its decoded form. after is nil if the value has no members to compare.

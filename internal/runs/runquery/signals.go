@@ -52,7 +52,7 @@ func (groups SignalGroups) Find(name string) SignalGroup {
 	return SignalGroup{}
 }
 
-// Signals lets the mongostore CLI and the web monitor preview flow.Engine.DiscardSignals.
+// Signals lets the mongostore CLI and the web monitor preview flow.Engine.DiscardSignals and SupplySignal.
 type Signals interface {
 	// ReadUnread returns a run's unread signals. It omits the signals that the run has read since its last commit, although the run's
 	// snapshot still lists them.
@@ -60,6 +60,8 @@ type Signals interface {
 	// Discard is like flow.Engine.DiscardSignals, and reports whether the run had such a signal. It returns a Refusal if token is neither
 	// empty nor the current SignalGroup.Token.
 	Discard(ctx context.Context, id, name, token string) (foundAny bool, _ error)
+	// Supply is like flow.Engine.SupplySignal. It returns a Refusal if token is neither empty nor the current Supply.Token.
+	Supply(ctx context.Context, id, name string, payload any, key, token string) error
 }
 
 // SignalsOf returns the Signals of a *flow.Engine, as ControlOf returns its Control.
