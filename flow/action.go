@@ -300,6 +300,7 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 		a.locked(func() {
 			steps = slices.DeleteFunc(steps, func(step string) bool { return a.usedNames[runformat.ActionKind.Call(step)] })
 		})
+		steps = slices.DeleteFunc(steps, a.isAcceptedAction)
 	}
 	if len(steps) == 0 {
 		return o
@@ -307,6 +308,9 @@ func (c *Context) resolveOpenActions(o outcome) outcome {
 	r := a.initial
 	if !a.isDryRun() {
 		r = c.recentRun(time.Time{})
+	}
+	if o.status == "" && !r.Cancel && !slices.ContainsFunc(steps, func(step string) bool { return !a.isAcceptedAction(step) }) {
+		return o // no Keep of this code can cover them
 	}
 	// If the function has neither failed nor been cancelled, the open actions may still be wanted. Block the run instead of undoing them,
 	// because a refund cannot be taken back.
@@ -355,6 +359,7 @@ func (c *Context) undoActions() outcome {
 	decision := a.view.latest().Undoing
 	o := outcome{returned: true, status: decision.Status, message: decision.Error, value: decision.Result, sawCancel: decision.SawCancel}
 	c.stopIf(a.children.cancelAllIfParentReturned(o))
+	c.stopIf(a.checkActionsAreRegistered(true)) // the replay has not needed those that are accepted as missed
 	for _, name := range slices.Backward(decision.Steps) {
 		record := a.history.Get(runformat.ActionKind.Call(name))
 		if record == nil {

@@ -320,17 +320,9 @@ func (a *activation) runRootBranch(fn func(*Context) outcome) (o outcome) {
 // engine that lacks such an action must not call the workflow function, because it could not undo the action if the function failed.
 func (a *activation) checkRegistrations() error {
 	if a.workflowsByName[a.initial.DefinitionID] == nil && !a.initial.IsUndoing() {
-		return &bugError{fmt.Sprintf("workflow %q is not registered in this engine", a.initial.DefinitionID), true}
+		return newerCodeBugf("workflow %q is not registered in this engine", a.initial.DefinitionID)
 	}
-	for _, action := range a.actions() {
-		if (action.State == runformat.ActionOpen || action.State == runformat.ActionUndoing) && a.actionsByName[action.Action] == nil {
-			const format = "action %q of step %q is not registered in this engine\n" +
-				"Keep it registered under that name, with its old functions, until these runs have finished.\n" +
-				"If you removed its call too, keep it for these runs: if c.HasCall(%q) { ... }"
-			return &bugError{fmt.Sprintf(format, action.Action, action.Step, runformat.ActionKind.Call(action.Step)), true}
-		}
-	}
-	return nil
+	return a.checkActionsAreRegistered(a.initial.IsUndoing())
 }
 
 const goexitMessage = "the workflow called runtime.Goexit"

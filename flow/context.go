@@ -88,7 +88,7 @@ func (c *Context) runBranch(fn func()) (returned bool) {
 		case wasStopped: // the branch has been stopped, so ignore any later result or panic of the user's code
 			returned = false
 		case p != nil:
-			if d := c.activation.dryRun; d == nil || d.precedesReplay {
+			if c.activation.logsPanics() {
 				c.activation.log.Error("flow: a workflow panicked", "run", c.RunID(), "panic", fmt.Sprint(p), texts.StackKey, string(debug.Stack()))
 			}
 			c.activation.Fail(bugf("panic: %v", p))

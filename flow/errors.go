@@ -99,6 +99,8 @@ func atMostOne[T any](opts []T) (one T, err error) {
 type bugError struct {
 	message        string
 	needsNewerCode bool // this engine lacks the workflow or its version, which is normal during a deploy
+	// differences are the causes, if an operator can end the block by accepting them.
+	differences []difference
 }
 
 func (e *bugError) Error() string { return e.message }
@@ -112,6 +114,10 @@ func (e *bugError) maxBackoff() time.Duration {
 
 func bugf(format string, args ...any) error {
 	return &bugError{message: fmt.Sprintf(format, args...)}
+}
+
+func newerCodeBugf(format string, args ...any) error {
+	return &bugError{message: fmt.Sprintf(format, args...), needsNewerCode: true}
 }
 
 // Code is an error that is stored with a failure, so that errors.Is and errors.As still find it:

@@ -186,6 +186,7 @@ func (a *activation) applyFinalProgress(r *run, o outcome, bug *bugError) (isDue
 	} else {
 		r.Blocked = callState{}
 	}
+	r.applyDifferences(bug)
 	// A replay that failed before any new checkpoint keeps the stored labels, because it may have missed a later SetLabel.
 	if bug == nil && (a.failure == nil || a.calls.hasNewCheckpoint || o.returned) {
 		r.Labels = maps.Clone(a.labels)

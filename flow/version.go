@@ -11,7 +11,8 @@ import (
 // checkpoint or a wait.
 //
 // Version must be the function's first call, and current must not be negative. Keep the call once you have added it, because a function
-// without it counts as version 0. If the run's version is above current, the run waits for an engine with newer code.
+// without it counts as version 0. If the run's version is above current, the run waits for an engine with newer code, or
+// for Engine.AcceptDifferences, after which Version returns current.
 //
 // A run that crashes in its first step has stored nothing, so it gets current, like a new run. Before you change the first step, or put a
 // call ahead of it, deploy Version(c, 0) with no other change. See docs/flow-reference.md#versions.
@@ -35,14 +36,14 @@ func Version(c *Context, current int) int {
 	}), current)
 }
 
-// checkVersion returns version, or blocks the run if that is above current.
+// checkVersion returns version, or blocks the run if that is above current. Once an operator has accepted that, it returns current.
 func (c *Context) checkVersion(version, current int) int {
 	if version > current {
 		const format = "the run has version %[1]d, but this engine's code has version %[2]d\n" +
 			"The run continues once an engine has the code of version %[1]d, so after a rollback, deploy that code again."
-		c.stopIf(&bugError{fmt.Sprintf(format, version, current), true})
+		c.stopIf(c.activation.missedCallUnlessAccepted(runformat.VersionCall, newerCodeBugf(format, version, current)))
 	}
-	return version
+	return min(version, current)
 }
 
 // checkVersionOnFirstCall blocks a run that has stored a version above 0, if this engine's older code does not call Version.

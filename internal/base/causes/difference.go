@@ -16,6 +16,8 @@ type Difference struct {
 	Alternative string // says when Remedy does not apply; it may be empty
 	// NeedsResume means that a retry does not continue the run, even after a fix, because it would repeat a step that has succeeded.
 	NeedsResume bool
+	// IsAcceptable means that the error ends with AcceptAdvice.
+	IsAcceptable bool
 }
 
 // Advice returns Remedy and any Alternative, one line each.
@@ -71,6 +73,7 @@ func ParseDifference(text, runID string) Difference {
 			continue
 		}
 		d := Difference{Text: text[:at[3]], NeedsResume: strings.HasPrefix(text, "the call ")}
+		d.IsAcceptable = strings.HasSuffix(text, "\n"+AcceptAdvice)
 		var rest string
 		d.Remedy, rest, _ = strings.Cut(text[at[1]:], "\n")
 		if strings.HasPrefix(rest, "If ") { // any other line describes this run only

@@ -9,19 +9,19 @@ import (
 	"strings"
 )
 
-// FindLostMember looks for data in stored JSON that the Go type t drops, such as a field that has been renamed or removed. again must be
-// the result of decoding stored into t and encoding it again. The function returns the path of a member that is not empty in stored, but is
-// absent from again. If either text is nil, it reports no loss.
+// FindLostMembers looks for data in stored JSON that the Go type t drops, such as a field that has been renamed or removed. again must be
+// the result of decoding stored into t and encoding it again. The function returns the sorted paths of the members that are not empty in
+// stored, but are absent from again. If either text is nil, it reports no loss.
 //
-// In the path, "[]" stands for any index of an array or key of a Go map. The path is thus the same for all values of the type, and does not
+// In a path, "[]" stands for any index of an array or key of a Go map. The path is thus the same for all values of the type, and does not
 // reveal map keys, which may be user data.
-func FindLostMember(stored, again []byte, t reflect.Type) (path string, isLost bool) {
+func FindLostMembers(stored, again []byte, t reflect.Type) []string {
 	if stored == nil || again == nil || bytes.Equal(bytes.TrimLeft(stored, jsonSpace), again) {
-		return "", false
+		return nil
 	}
-	steps, isLost := findLostMember(parseTree(ToCurrentForm(stored, t)), parseTree(again), t)
-	slices.Reverse(steps)
-	return strings.TrimPrefix(strings.Join(steps, ""), "."), isLost
+	isLost := map[string]bool{}
+	findLostMembers(parseTree(ToCurrentForm(stored, t)), parseTree(again), t, nil, isLost)
+	return slices.Sorted(maps.Keys(isLost))
 }
 
 func parseTree(text []byte) (tree any) {
@@ -31,12 +31,12 @@ func parseTree(text []byte) (tree any) {
 	return tree
 }
 
-// findLostMember returns the steps of a path, the last one first, as findNumber does.
-func findLostMember(stored, again any, t reflect.Type) (steps []string, isLost bool) {
+// findLostMembers adds paths to isLost. steps is the path of stored.
+func findLostMembers(stored, again any, t reflect.Type, steps []string, isLost map[string]bool) {
 	switch stored := stored.(type) {
 	case map[string]any:
 		members, _ := again.(map[string]any)
-		for _, name := range slices.Sorted(maps.Keys(stored)) {
+		for name := range stored {
 			if isEmpty(stored[name]) {
 				continue
 			}
@@ -45,23 +45,19 @@ func findLostMember(stored, again any, t reflect.Type) (steps []string, isLost b
 			_, isObject := stored[name].(map[string]any)
 			isOmittedStruct := isObject && step != "[]" && memberType != nil && memberType.Kind() == reflect.Struct // omitzero may omit it
 			if !isPresent && !isOmittedStruct {
-				return []string{step}, true
+				isLost[strings.TrimPrefix(strings.Join(steps, "")+step, ".")] = true
+				continue
 			}
-			if steps, isLost = findLostMember(stored[name], value, memberType); isLost {
-				return append(steps, step), true
-			}
+			findLostMembers(stored[name], value, memberType, append(steps, step), isLost)
 		}
 	case []any:
 		items, _ := again.([]any)
 		items = append(items, make([]any, max(len(stored)-len(items), 0))...)
 		_, itemType := describeMember(t, "")
 		for i, item := range stored {
-			if steps, isLost = findLostMember(item, items[i], itemType); isLost {
-				return append(steps, "[]"), true
-			}
+			findLostMembers(item, items[i], itemType, append(steps, "[]"), isLost)
 		}
 	}
-	return nil, false
 }
 
 // describeMember returns the path segment (".name" or "[]") and the Go type of the named member of type t. A nil t or memberType means that

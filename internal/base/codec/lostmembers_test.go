@@ -3,6 +3,7 @@ package codec
 import (
 	"encoding/json"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -46,7 +47,7 @@ func TestFindLostMember(t *testing.T) {
 		`{"a":{"set":{}}}`:                                         "a",
 		`{"":1}`:                                                   "",
 		`{"Skip":1}`:                                               "Skip",
-		`{"z":1,"b":1}`:                                            "b",
+		`{"z":1,"b":1}`:                                            "b z",
 		`{"Lines":[{"SKU":"a"},{"Qty":2}]}`:                        "Lines[].Qty",
 		`{"First":[{"SKU":"a"},{"SKU":"b"}]}`:                      "First[].SKU",
 		`{"ByID":{"k":{"Qty":2}}}`:                                 "ByID[].Qty",
@@ -56,10 +57,10 @@ func TestFindLostMember(t *testing.T) {
 		again, err := json.Marshal(decoded)
 		require.NoError(t, err)
 
-		path, isLost := FindLostMember([]byte(stored), again, reflect.TypeOf(decoded))
+		paths := FindLostMembers([]byte(stored), again, reflect.TypeOf(decoded))
 
-		require.Equal(t, want, path, stored)
-		require.Equal(t, want != "" || stored == `{"":1}`, isLost, stored)
+		require.Equal(t, want, strings.Join(paths, " "), stored)
+		require.Equal(t, want != "" || stored == `{"":1}`, len(paths) > 0, stored)
 	}
 }
 
@@ -72,7 +73,7 @@ func TestFindLostMemberAcceptsTheFormsOfAllVersionsOfGo(t *testing.T) {
 		again, err := json.Marshal(decoded)
 		require.NoError(t, err)
 
-		_, isLost := FindLostMember([]byte(stored), again, typ)
+		isLost := len(FindLostMembers([]byte(stored), again, typ)) > 0
 
 		require.False(t, isLost, stored)
 	}

@@ -134,6 +134,8 @@ type GenerationState struct {
 	Undoing        Undoing       `json:"undoing,omitzero"`
 	FailedIn       bson.ObjectID `json:"failed_in,omitzero"`   // the generation in which the workflow function failed
 	ChildWaits     ChildWaits    `json:"child_waits,omitzero"` // read it with CurrentChildWaits
+	Differences    Differences   `json:"differences,omitzero"` // read it with CurrentDifferences
+	Accepted       Accepted      `json:"accepted,omitzero"`    // read it with CurrentAccepted
 }
 
 // ChildWaits counts the children for which the run has called Child.Wait. An older run may lack the count.
@@ -244,6 +246,7 @@ type Signal struct {
 	// signals before it, but in an older run they may still have it. Without this field, such a signal would restart a cancelled run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
 	Backdated   bool `json:"backdated,omitempty"` // an operator has set At
+	Excused     bool `json:"excused,omitempty"`   // its name is unexpected, but SupplySignal has ended its hold
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.
