@@ -37,11 +37,13 @@ type causeSummary struct {
 	NextWindow string // URL; empty if the window includes the last item
 	Unfiltered string // URL
 	Hidden     []namedValue
+	MayAccept  bool
 }
 
 type causeGroup struct {
 	Text, URL string
 	Remedy    string // how to unblock the group's first run; empty unless the group is a causes.Difference
+	ToAccept  string // the group, if an operator can accept the differences of any of its runs
 	Count     int
 	Current   bool
 }
@@ -64,6 +66,7 @@ func (l causeListing[T]) load(r *pageRequest) (rows []T, summary *causeSummary, 
 	rows, positions := l.filter(window, filter)
 	summary = l.summarize(window, filter, after, next)
 	summary.Matching = len(rows)
+	summary.MayAccept = r.level >= Administer
 	shown := min(len(rows), rowsPerPage)
 	if l.rowsThatFit != nil {
 		shown = l.rowsThatFit(rows[:shown])
@@ -167,7 +170,11 @@ func (l causeListing[T]) countGroups(items []T, filter causeFilter, after string
 		if d.Text != "" && !slices.ContainsFunc(items, func(item T) bool { return l.difference(item).Text != d.Text }) {
 			text = truncateBytes(d.Text, maxCausePatternBytes) // the masked parts are the same in all runs, and help to find the fix
 		}
-		groups = append(groups, causeGroup{text, l.url(group, after), strings.Join(d.Advice(), "\n"), len(items), group == filter})
+		g := causeGroup{Text: text, URL: l.url(group, after), Remedy: strings.Join(d.Advice(), "\n"), Count: len(items), Current: group == filter}
+		if slices.ContainsFunc(items, func(item T) bool { return l.difference(item).IsAcceptable }) {
+			g.ToAccept = group.text
+		}
+		groups = append(groups, g)
 	}
 	slices.SortFunc(groups, func(a, b causeGroup) int { return cmp.Or(b.Count-a.Count, strings.Compare(a.Text, b.Text)) })
 	return groups

@@ -23,7 +23,8 @@ var backdateCmd = subcommand{
 	impliesFlow:  true,
 	summary:      "make a paused run's unread signals count as sent earlier",
 	help: `  A wait ignores a signal that was sent after its deadline or a cancellation.
-  If a signal was lost or wrong, send it again, and pass the first one's time.
+  If a restore has lost a signal, send it again, and pass the first one's time.
+  For a wait that another signal holds, use signal -timely instead.
   Example: mongostore backdate order-42 shipped '2026-01-31 14:05:00Z' -yes
 `,
 }
@@ -65,10 +66,8 @@ func (a *app) checkBackdate(run *mongostore.Inspection, name string, at time.Tim
 	case !slices.ContainsFunc(state.Signals, func(s runformat.Signal) bool { return s.Name == name }):
 		return cannotChange(a.nameItem(id)+" has no unread signal "+shellQuoteID(name), "send it first; see `mongostore help signal`")
 	}
-	for _, call := range state.Calls {
-		if deadline := signalDeadline(state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !at.Before(deadline) {
-			return cannotChange(a.nameItem(id)+" waits for the signal only until "+formatTime(deadline), "pass an earlier TIME")
-		}
+	if deadline := state.SignalDeadline(name); !deadline.IsZero() && !at.Before(deadline) {
+		return cannotChange(a.nameItem(id)+" waits for the signal only until "+formatTime(deadline), "pass an earlier TIME")
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func TestBackdatedSignalPrecedesTheCancellation(t *testing.T) {
 
 	s.requireRun(t, "pause -flow o -yes", exitOK)
 	require.NotContains(t, s.requireRun(t, s.backdateLine("o", 0), exitDryRun).err, warning)
-	s.requireRun(t, "signal o shipped 7 -yes", exitOK, "was cancelled at ", "late unless you backdate it")
+	s.requireRun(t, "signal o shipped 7 -yes", exitOK, "the run is cancelled", "late unless you backdate it")
 	s.requireRun(t, s.backdateLine("o", 0), exitDryRun, "ignores the signal unless you pass an earlier TIME")
 	s.requireRun(t, s.backdateLine("o", -time.Second)+" -yes", exitOK, warning)
 	s.requireRun(t, "discard-signals o shipped -yes", exitOK)

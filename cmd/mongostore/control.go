@@ -123,13 +123,15 @@ var signalCmd = subcommand{
 	help: `  JSON is the payload, by default null. Put -- before a negative number.
   With - as RUN, it signals each run on standard input, one ID per line.
   With - as JSON instead, it reads the payload from standard input.
-  A payload that does not fit its type blocks the run; see discard-signals.
+  A payload that does not fit its type blocks the run. If such a signal or a
+  misspelt one holds a wait, supply the right signal with -timely.
   Example: mongostore signal order-42 approval '{"approved":true}' -yes
 `,
 }
 
 func signalCommand(flags *flag.FlagSet) commandFunc {
 	key := flags.String("key", "", "ignore the signal if the run has had one with this NAME and `KEY`")
+	isTimely := flags.Bool("timely", false, "make a held wait read the signal, even after its deadline")
 	addVerbatimFlag(flags)
 	return func(ctx context.Context, a *app, args []string) error {
 		ids := args[:1]
@@ -147,6 +149,9 @@ func signalCommand(flags *flag.FlagSet) commandFunc {
 		}
 		if err != nil {
 			return err
+		}
+		if *isTimely {
+			return a.changeRuns(ctx, ids, a.timelySignalChange(name, *key, payload))
 		}
 		return a.changeRuns(ctx, ids, a.signalChange(name, *key, payload))
 	}
@@ -167,12 +172,11 @@ func (a *app) signalChange(name, key string, payload json.RawMessage) runChange 
 			if err := a.checkNamesOfSignal(run, name, key); err != nil {
 				return err
 			}
-			err = cmp.Or(checkUnfinished(ctx, x, run), a.checkNotUndoing(run))
+			err = cmp.Or(checkUnfinished(ctx, x, run), a.checkNotUndoing(run), a.checkNotLate(run, name))
 			if err != nil {
 				return err
 			}
 			a.noteOtherAwaitedSignals(run, name)
-			a.noteLateSignal(run, name)
 			a.noteUnreadableSignal(run, name)
 			if runformat.IsDelayed(run.Summary.Status, run.Summary.ActivePath) {
 				a.logf("%s reads no signal yet: %s", a.nameItem(run.Summary.ID), x.explainWait(run))
@@ -223,25 +227,6 @@ func (a *app) noteOtherAwaitedSignals(run *mongostore.Inspection, name string) {
 		slices.Sort(awaited)
 		a.logf("%s is waiting for the signal %s, not for %s; a name that the workflow does not expect can block the run",
 			a.nameItem(run.Summary.ID), strings.Join(awaited, " or "), shellQuoteID(name))
-	}
-}
-
-// noteLateSignal prints a note if an unread signal holds a wait of a run that is cancelled, or holds the wait for this signal past its
-// deadline. Such a run still seems to be waiting, but the wait ignores a signal that is sent now.
-func (a *app) noteLateSignal(run *mongostore.Inspection, name string) {
-	const consequence = "so a new signal is late unless you backdate it; see docs/runbook.md#a-run-is-blocked-by-an-unread-signal"
-	state := decodeState(run)
-	if !state.HasHeldWait() {
-		return
-	}
-	if hasUndeliveredCancellation(state) {
-		a.logf("%s was cancelled at %s, "+consequence, a.nameItem(run.Summary.ID), formatTime(state.CurrentCancellation().At))
-	}
-	for _, call := range state.Calls {
-		if deadline := signalDeadline(state, call); call.Pending && call.Signal == name && !deadline.IsZero() && !deadline.After(a.now()) {
-			a.logf("the wait of %s expired at %s, "+consequence, a.nameItem(run.Summary.ID), formatTime(deadline))
-			return
-		}
 	}
 }
 
