@@ -18,7 +18,8 @@ const (
 	// resume, signal, cancel, and restart a schedule.
 	Operate
 	// Administer adds the buttons that discard data, overrule the application's code, or change all runs that match a filter: discard,
-	// terminate, repair, rewind, resolve, override a quota, and the bulk actions. Each leads to a page that asks for confirmation.
+	// terminate, repair, rewind, resolve, accept differences, supply a signal as timely, override a quota, and the bulk actions. Each leads
+	// to a page that asks for confirmation.
 	Administer
 )
 

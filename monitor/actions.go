@@ -54,6 +54,10 @@ var formActions = map[string]formAction{
 	"discard signals":  {(*monitor).requireRunsReady, (*monitor).discardSignals, (*monitor).describeDiscardSignals},
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
 
+	"supply signal":      {(*monitor).requireRunsReady, (*monitor).supplySignal, (*monitor).describeSupplySignal},
+	"accept differences": {(*monitor).requireRunsReady, (*monitor).acceptDifferences, (*monitor).describeAcceptRun},
+	"accept cause":       {(*monitor).requireRunsReady, (*monitor).acceptDifferences, (*monitor).describeAcceptCause},
+
 	"override quota":  {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 	"remove override": {(*monitor).requireRunsReady, (*monitor).changeQuota, (*monitor).describeQuotaChange},
 }

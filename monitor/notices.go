@@ -26,6 +26,9 @@ var runNotices = map[string]notice{
 	"signals discarded": {"The signals were discarded.", true},
 	"no such signal":    {noSuchSignalText, false},
 
+	"supplied":            {"The signal was supplied as timely.", true},
+	"supplied but paused": {"The signal was supplied as timely. The run reads it when its pause ends.", true},
+
 	"repaired but dead-lettered": {"The run was repaired. It has dead letters, and may not get a slot until it is resumed.", true},
 	"intact but dead-lettered":   {"Nothing was changed. The run has dead letters, and may not get a slot until it is resumed.", false},
 
@@ -69,6 +72,7 @@ var countedRunNotices = map[string]countedNotice{
 	"interrupted": {"run was", "runs were", "interrupted, and will be retried after a lease expires.", "No selected run is in progress."},
 	"paused":      {"run was", "runs were", "paused.", "The run was already paused."},
 	"resumed":     {"run was", "runs were", "resumed.", "The selected runs are not paused."},
+	"accepted":    {"run's differences were", "runs' differences were", "accepted.", "The selected runs have no differences left."},
 }
 
 // outboxSummaryPrefix marks the summary of an action on outbox deliveries. One set of pages can show both a queue and the outbox. Without

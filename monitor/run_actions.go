@@ -3,7 +3,6 @@ package monitor
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,9 +33,10 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// A double click submits the same formKey twice, and must send only one signal. The deduplication key also covers the name and the
-		// payload, so that an operator who goes back, edits the form and submits it again does send another signal.
-		key := fmt.Sprintf("monitor %x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", formKey, typedName, payload)))
+		key := signalFormKey(formKey, name, payload)
+		if err := m.refuseLateSignal(r, run, name, key); err != nil {
+			return "", err
+		}
 		return "signalled", m.runs.engine.Signal(r.ctx, run.Summary.ID, name, json.RawMessage(payload), key)
 	})
 }

@@ -49,7 +49,7 @@ func (x *checkup) reportDifferences(groups map[string]*failureGroup) {
 	slices.SortStableFunc(keys, func(a, b string) int { return groups[b].count - groups[a].count })
 	for _, key := range keys[:min(len(keys), maxShown)] {
 		g := groups[key]
-		advice := append(g.example.Difference().Advice(), "After a deploy, run "+g.suggestRetry(x.app))
+		advice := g.adviceForBlock(x.app)
 		x.addFinding(severityBad, pluralize(g.count, "run is", "runs are")+" blocked"+g.describe(x.app), strings.Join(advice, "\n"))
 	}
 	if rest := len(keys) - maxShown; rest > 0 {

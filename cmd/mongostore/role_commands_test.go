@@ -26,7 +26,8 @@ func testEveryCommand(t *testing.T, s *roleFixture) {
 		requireRun("doctor"+store, exitOK)
 		requireRun("setup -yes"+store, exitServerError, "lacks the privilege")
 	}
-	for _, stage := range []func(*testing.T, *roleFixture) (reads, changes []string){stageExecutions, stageDeliveries, stageRuns} {
+	stages := []func(*testing.T, *roleFixture) (reads, changes []string){stageExecutions, stageDeliveries, stageBlockedRuns, stageRuns}
+	for _, stage := range stages {
 		reads, changes := stage(t, s)
 		for _, line := range reads {
 			requireRun(line, exitOK)

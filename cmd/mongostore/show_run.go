@@ -43,6 +43,10 @@ type runDetails struct {
 	MissingInput       bool                `json:"missing_input,omitempty"` // only with -period
 	KeysByCall         map[string]string   `json:"idempotency_keys,omitempty"`
 
+	Differences         []runformat.Difference `json:"differences,omitempty"`
+	AcceptedDifferences []runformat.Difference `json:"accepted_differences,omitempty"`
+	AcceptedAt          time.Time              `json:"accepted_at,omitzero"`
+
 	limitByCall map[string]string // the limit of each pending call that waits for a slot
 
 	signalGroups runquery.SignalGroups
@@ -166,6 +170,9 @@ func (d *executionDetails) addRun(ctx context.Context, a *app, e *flow.Engine) e
 	d.RewoundAt = stored.CurrentRewind().At
 	d.RewoundTo = stored.CurrentRewind().From
 	d.Restarts = stored.Restarts
+	d.Differences = stored.CurrentDifferences()
+	d.AcceptedDifferences = stored.CurrentAccepted().All
+	d.AcceptedAt = stored.CurrentAccepted().At
 	d.Why = d.explainRun(a, &stored)
 	return d.readSignalGroups(ctx, e, d.ID)
 }
@@ -270,6 +277,7 @@ func (d *runDetails) print(a *app) {
 	} else if d.Cancellation != "" {
 		a.printf("\n%s\n", d.Cancellation)
 	}
+	d.printDifferences(a)
 	d.printEffects(a)
 	a.printJSONSection("published state", d.PublishedState)
 	d.printEndedPeriods(a)

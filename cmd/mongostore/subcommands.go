@@ -42,6 +42,7 @@ var subcommands = []subcommand{
 	terminateCmd,
 	rewindCmd,
 	resolveCmd,
+	acceptCmd,
 	backdateCmd,
 	discardSignalsCmd,
 	limitsSetCmd,

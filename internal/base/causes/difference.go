@@ -20,9 +20,13 @@ type Difference struct {
 	IsAcceptable bool
 }
 
-// Advice returns Remedy and any Alternative, one line each.
+// Advice returns Remedy, any Alternative, and AcceptAdvice if it applies, one line each.
 func (d Difference) Advice() []string {
-	return slices.DeleteFunc([]string{d.Remedy, d.Alternative}, func(line string) bool { return line == "" })
+	lines := []string{d.Remedy, d.Alternative}
+	if d.IsAcceptable {
+		lines = append(lines, AcceptAdvice)
+	}
+	return slices.DeleteFunc(lines, func(line string) bool { return line == "" })
 }
 
 // These are the parts of the patterns. The name of a submatch says how maskPart masks it.
