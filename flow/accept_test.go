@@ -272,8 +272,8 @@ func registerUndoing[T any](s *rewindSaga, undoErr error) *flow.Workflow[T, int]
 	})
 }
 
-// failAtTheWrite calls change through a proxy that cuts the connection at its write, before or after the server has applied it. The operator
-// then crashes, and so sends nothing more.
+// failAtTheWrite calls change through a proxy that cuts the connection at its write, before or after the server has applied it. The
+// operator then crashes, and so sends nothing more.
 func (s *rewindSaga) failAtTheWrite(isApplied bool, change func(context.Context, *flow.Engine) error) {
 	s.t.Helper()
 	e, proxy := engineBehindProxy(s.fixture, flow.Options{})
@@ -281,7 +281,7 @@ func (s *rewindSaga) failAtTheWrite(isApplied bool, change func(context.Context,
 	defer crash()
 	var hasCrashed atomic.Bool
 	hook := func(m *mongotest.Message) mongotest.Action {
-		if name := m.Request.Index(0).Key(); name != "update" && name != "findAndModify" {
+		if commandTarget(m.Request) != "update flow_executions" {
 			return mongotest.Pass
 		}
 		hasCrashed.Store(true)
@@ -322,7 +322,7 @@ func (s *rewindSaga) interleaveOperator(other func()) {
 	s.operator = e
 	var hasCalled atomic.Bool
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-		if name := m.Request.Index(0).Key(); (name == "update" || name == "findAndModify") && !hasCalled.Swap(true) {
+		if commandTarget(m.Request) == "update flow_executions" && !hasCalled.Swap(true) {
 			other()
 		}
 		return mongotest.Pass
@@ -355,5 +355,17 @@ func TestAcceptDuringAnActivationIsNotLost(t *testing.T) {
 		mustAccept.Store(true)
 		s.advance(time.Minute)
 		s.requireOutcome("WAITING", "a")
+	})
+}
+
+func TestAcceptAndSupplyRejectATransaction(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
+	withTransactions(t, func(t *testing.T, f *fixture) {
+		e := f.engine(flow.Options{})
+		require.NoError(t, inUserTransaction(f, func(ctx context.Context) error {
+			requireInvalidField(t, e.AcceptDifferences(ctx, "r", missed("step a")), "ctx")
+			requireInvalidField(t, e.SupplySignal(ctx, "r", "shipped", 7, ""), "ctx")
+			return nil
+		}))
 	})
 }

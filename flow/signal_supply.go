@@ -85,7 +85,7 @@ func (e *Engine) applySupply(ctx context.Context, r *run, ch *mongostore.Changes
 	return nil
 }
 
-// checkWaitsHaveNotEnded refuses if an activation has ended a wait since the run's last commit, as it does once a deploy expects the signal.
+// checkWaitsHaveNotEnded refuses if an activation has ended a wait since the run's last commit, as after a new ExpectSignals.
 func (e *Engine) checkWaitsHaveNotEnded(ctx context.Context, r *run, waits []string) error {
 	if r.isSuspended() {
 		return nil

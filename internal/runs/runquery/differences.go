@@ -54,5 +54,6 @@ func (runs DifferencesByRun) Count() []DifferenceCount {
 			byGroup[group] = c
 		}
 	}
-	return slices.SortedFunc(maps.Values(byGroup), func(a, b DifferenceCount) int { return cmp.Or(b.Count-a.Count, cmp.Compare(a.Text, b.Text)) })
+	byCount := func(a, b DifferenceCount) int { return cmp.Or(b.Count-a.Count, cmp.Compare(a.Text, b.Text)) }
+	return slices.SortedFunc(maps.Values(byGroup), byCount)
 }
