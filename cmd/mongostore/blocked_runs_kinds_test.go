@@ -122,7 +122,7 @@ func blockedOrders() map[string]blockedOrder {
 		},
 		"undecodable": {
 			changeNothing, "go", []string{`"a"`, `{"Cents":true}`, `{"Cents":1.5}`}, nil,
-			`because the signal "go" cannot be decoded into main.quoteInCents`, "discard-signals",
+			`because the signal "go" cannot be decoded into main.quoteInCents`, "-timely",
 		},
 		"renamed field": {
 			changeNothing, "go", []string{`{"Cent":1}`, `{"Euros":1,"Tax":2}`}, nil,
