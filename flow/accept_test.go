@@ -272,29 +272,34 @@ func registerUndoing[T any](s *rewindSaga, undoErr error) *flow.Workflow[T, int]
 	})
 }
 
-// failAtTheWrite calls change through a proxy that cuts the connection at its write, before or after the server has applied it. The
-// operator then crashes, and so sends nothing more.
-func (s *rewindSaga) failAtTheWrite(isApplied bool, change func(context.Context, *flow.Engine) error) {
+// freezeAtTheWrite calls change in a process that stops at its commit, before or after the server has applied it. For the run, that is a
+// crash. thaw lets the process go on, and returns its result.
+func (s *rewindSaga) freezeAtTheWrite(isApplied bool, change func(context.Context, *flow.Engine) error) (thaw func() error) {
 	s.t.Helper()
-	e, proxy := engineBehindProxy(s.fixture, flow.Options{})
-	ctx, crash := context.WithCancel(s.ctx())
-	defer crash()
-	var hasCrashed atomic.Bool
+	e, server := engineBehindProxy(s.fixture, flow.Options{})
+	frozen := make(chan struct{})
+	thawed := make(chan struct{})
+	var hasFrozen atomic.Bool
 	hook := func(m *mongotest.Message) mongotest.Action {
-		if commandTarget(m.Request) != "update flow_executions" {
+		if commandTarget(m.Request) != "update flow_executions" || hasFrozen.Swap(true) {
 			return mongotest.Pass
 		}
-		hasCrashed.Store(true)
-		crash()
-		return mongotest.Cut
+		close(frozen)
+		return mongotest.Hold(thawed)
 	}
 	if isApplied {
-		proxy.OnReply(hook)
+		server.OnReply(hook)
 	} else {
-		proxy.OnRequest(hook)
+		server.OnRequest(hook)
 	}
-	_ = change(ctx, e) // a crashed process does not learn the result
-	require.True(s.t, hasCrashed.Load())
+	ctx := s.ctx()
+	result := make(chan error, 1)
+	go func() { result <- change(ctx, e) }()
+	mongotest.Receive(s.t, frozen)
+	return func() error {
+		close(thawed)
+		return mongotest.Receive(s.t, result)
+	}
 }
 
 var crashPoints = map[string]bool{"before the write": false, "after the write": true}
@@ -305,11 +310,12 @@ func TestAcceptIsRepeatedAfterACrash(t *testing.T) {
 		s.rollBack(awaitParcel, s.step("b"))
 		s.signal("shipped")
 		accept := func(ctx context.Context, e *flow.Engine) error { return e.AcceptDifferences(ctx, "r", missed("step a")) }
-		s.failAtTheWrite(isApplied, accept)
+		thaw := s.freezeAtTheWrite(isApplied, accept)
 		s.drain(s.e)
 		s.requireStatus(s.e, "r", map[bool]string{false: "RETRYING", true: "DONE"}[isApplied])
 
 		require.NoError(t, accept(s.ctx(), s.operator))
+		require.NoError(t, thaw())
 		s.drain(s.e)
 		s.requireOutcome("DONE", "a", "b")
 	})
@@ -318,10 +324,10 @@ func TestAcceptIsRepeatedAfterACrash(t *testing.T) {
 // interleaveOperator makes the operator call other once, between reading the run and writing it.
 func (s *rewindSaga) interleaveOperator(other func()) {
 	s.t.Helper()
-	e, proxy := engineBehindProxy(s.fixture, flow.Options{})
+	e, server := engineBehindProxy(s.fixture, flow.Options{})
 	s.operator = e
 	var hasCalled atomic.Bool
-	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+	server.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		if commandTarget(m.Request) == "update flow_executions" && !hasCalled.Swap(true) {
 			other()
 		}

@@ -2,7 +2,6 @@ package flow
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/execstore/mongostore"
@@ -36,21 +35,19 @@ func (e engineControl) Supply(ctx context.Context, id, name string, payload any,
 		return err
 	}
 	r := new(run)
-	isRepeat := true
 	err = e.confirmIfEnded(ctx, id, func() error {
 		return e.tryUpdateUnlessRepeated(ctx, id, r, name, mongostore.UpdateOptions{EventID: key}, func(r *run, ch *mongostore.Changes) error {
-			isRepeat = false
 			return e.applySupply(ctx, r, ch, s, token)
 		})
 	})
-	if err != nil || !isRepeat {
+	if err != nil {
 		return err
 	}
 	_, err = runquery.PlanSupply(id, &r.State, name, e.now())
-	if errors.As(err, new(runquery.Refusal)) {
-		return nil
+	if err == nil { // the key has suppressed the change, which would have ended the hold
+		return refuse("run %q has had a signal %q with this key, but its wait is still held; use another key", id, name)
 	}
-	return refuse("run %q has had a signal %q with this key, but its wait is still held; use another key", id, name)
+	return nil
 }
 
 func (e *Engine) applySupply(ctx context.Context, r *run, ch *mongostore.Changes, s signal, token string) error {

@@ -103,11 +103,14 @@ func TestSupplyRefusesASignalThatWouldNotEndTheHold(t *testing.T) {
 func TestSupplyIsRepeatedAfterACrash(t *testing.T) {
 	rewindVariants(t, crashPoints, func(t *testing.T, s *rewindSaga, isApplied bool) {
 		s.beginHeld(awaitAs[int](s, "shipped"))
-		s.failAtTheWrite(isApplied, func(ctx context.Context, e *flow.Engine) error { return e.SupplySignal(ctx, "r", "shipped", 1, "key") })
+		thaw := s.freezeAtTheWrite(isApplied, func(ctx context.Context, e *flow.Engine) error {
+			return e.SupplySignal(ctx, "r", "shipped", 1, "key")
+		})
 		s.drain(s.e)
 		s.requireStatus(s.e, "r", map[bool]string{false: "RETRYING", true: "WAITING"}[isApplied])
 
 		require.NoError(t, s.supply(1, "key"))
+		require.NoError(t, thaw())
 		s.drain(s.e)
 		s.requireOutcome("WAITING", "charge book", "1")
 	})
