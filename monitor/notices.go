@@ -109,6 +109,7 @@ func (m *monitor) noticeFor(done string) notice {
 	parts, known := countedNotices[done[:max(space, 0)]]
 	if forRuns, ok := countedRunNotices[done[:max(space, 0)]]; ok && m.runs != nil && !isAboutOutbox {
 		parts = forRuns
+		known = true
 	}
 	count, err := strconv.Atoi(done[space+1:])
 	switch {
