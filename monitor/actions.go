@@ -55,6 +55,10 @@ var formActions = map[string]formAction{
 	"discard signals":  {(*monitor).requireRunsReady, (*monitor).discardSignals, (*monitor).describeDiscardSignals},
 	"restart schedule": {(*monitor).requireRunsReady, (*monitor).restartSchedule, nil},
 
+	"supply signal":      {(*monitor).requireRunsReady, (*monitor).supplySignal, (*monitor).describeSupplySignal},
+	"accept differences": {(*monitor).requireRunsReady, (*monitor).acceptDifferences, (*monitor).describeAcceptRun},
+	"accept cause":       {(*monitor).requireRunsReady, (*monitor).acceptDifferences, (*monitor).describeAcceptCause},
+
 	"pause workflow":  {(*monitor).requireRunsReady, pauseKind((*monitor).workflowPauses), nil},
 	"resume workflow": {(*monitor).requireRunsReady, resumeKind((*monitor).workflowPauses), nil},
 	"pause handler":   {(*monitor).requireOutboxStoreReady, pauseKind((*monitor).handlerPauses), nil},

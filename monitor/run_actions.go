@@ -36,7 +36,11 @@ func (m *monitor) signalRun(r *pageRequest, selected []string) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		return "signalled", m.runs.sendSignalOnce(r.ctx, typedSignal{run.Summary.ID, name, payload}, formKey, !isFinished(run))
+		signal := typedSignal{run.Summary.ID, name, payload}
+		if err := m.refuseLateSignal(r, run, name, signal.key(formKey)); err != nil {
+			return "", err
+		}
+		return "signalled", m.runs.sendSignalOnce(r.ctx, signal, formKey, !isFinished(run))
 	})
 }
 

@@ -49,6 +49,7 @@ var subcommands = []subcommand{
 	limitsRepairCmd,
 	schedulesRestartCmd,
 	eraseCmd,
+	acceptCmd,
 
 	versionCmd,
 	completionCmd,
