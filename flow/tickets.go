@@ -230,7 +230,7 @@ func (a *activation) checkStoredTicket(record *checkpoint) error {
 	}
 	const format = "the open %q has a ticket for the limit %q, which is not declared in this engine\n" +
 		"Keep the limit in Options.Limits until these runs have finished, because the undo needs it."
-	return &bugError{fmt.Sprintf(format, record.Name, limit), true}
+	return &bugError{message: fmt.Sprintf(format, record.Name, limit), needsNewerCode: true}
 }
 
 // ticketOf returns the step's ticket in r or in a newer version of the run. It returns the zero ticket if the step has none.

@@ -21,18 +21,16 @@ const (
 	maxPausesAge = time.Second
 
 	// Behind a router, the shard that holds the pauses may be down while others have work. No pause can change then, so a store goes on
-	// with its last read. It does so only for maxPausesOutage, because that read may be old, or only this process may be cut off.
+	// with its last read.
 	pausesShardTimeout = 500 * time.Millisecond
-	maxPausesOutage    = time.Minute
 )
 
 // pauseState is what a Store knows about the pauses. It is safe for concurrent use.
 type pauseState struct {
 	reads sharedRead[pausesByHandler]
 
-	mu           sync.Mutex
-	last         pausesByHandler // the result of the last successful read
-	failingSince time.Time       // by the wall clock; zero if the last read succeeded
+	mu   sync.Mutex
+	last pausesByHandler // the result of the last successful read
 }
 
 func (p *pauseState) lastRead() pausesByHandler {
@@ -41,22 +39,10 @@ func (p *pauseState) lastRead() pausesByHandler {
 	return p.last
 }
 
-func (p *pauseState) record(pauses pausesByHandler, err error, now time.Time) {
+func (p *pauseState) record(pauses pausesByHandler) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch {
-	case err == nil:
-		p.last = pauses
-		p.failingSince = time.Time{}
-	case p.failingSince.IsZero():
-		p.failingSince = now
-	}
-}
-
-func (p *pauseState) isOutageTooLong(now time.Time) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !p.failingSince.IsZero() && now.Sub(p.failingSince) >= maxPausesOutage
+	p.last = pauses
 }
 
 // currentPauses returns the pauses as of at most maxPausesAge ago. The topology must be known.
@@ -68,32 +54,21 @@ func (s *Store) currentPauses(ctx context.Context) (pausesByHandler, error) {
 	return pauses, nil
 }
 
+// refreshPauses uses a local read, which a lagging majority does not delay. A new primary has every acknowledged pause.
 func (s *Store) refreshPauses(ctx context.Context) (pausesByHandler, error) {
-	if s.routing().IsSharded() {
-		return s.refreshPausesBehindRouter(ctx)
+	readCtx := ctx
+	isSharded := s.routing().IsSharded()
+	if isSharded {
+		var cancel context.CancelFunc
+		readCtx, cancel = context.WithTimeout(ctx, max(pausesShardTimeout, s.minPollTimeout))
+		defer cancel()
 	}
-	// A local read suffices. A new primary has every acknowledged pause, and a deposed one cannot grant a lease.
-	pauses, err := s.readPauses(ctx, s.sequenceCounters)
-	s.pauses.record(pauses, err, s.wallClock())
-	return pauses, err
-}
-
-// refreshPausesBehindRouter uses a linearizable read, because other shards still grant leases while this one's primary is deposed.
-func (s *Store) refreshPausesBehindRouter(ctx context.Context) (pausesByHandler, error) {
-	mayUseLastRead := !s.pauses.isOutageTooLong(s.wallClock())
-	timeout := s.opTimeout
-	if mayUseLastRead {
-		timeout = min(timeout, max(pausesShardTimeout, s.minPollTimeout))
-	}
-	readCtx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	pauses, err := s.readPauses(readCtx, s.topology.Load().keysWithCurrentRead)
-	if ctx.Err() != nil {
-		return nil, ctx.Err()
-	}
-	s.pauses.record(pauses, err, s.wallClock())
-	if mayUseLastRead && mongox.IsTransient(err) {
-		s.rateLimitedLog.Warn("outbox: failed to read the paused handlers; deliveries will stop if that lasts for a minute", "error", err)
+	pauses, err := s.readPauses(readCtx, s.sequenceCounters)
+	switch {
+	case err == nil:
+		s.pauses.record(pauses)
+	case isSharded && ctx.Err() == nil && mongox.IsTransient(err):
+		s.rateLimitedLog.Warn("outbox: failed to read which handlers are paused; using the previous list", "error", err)
 		return s.pauses.lastRead(), nil
 	}
 	return pauses, err

@@ -84,26 +84,20 @@ var pauseFaultTests = tests{
 		require.Equal(t, 1, b.claimOne(t).Attempt)
 	},
 
-	"BehindARouterTheLastReadServesForAMinute": func(t *testing.T, b *bundle) {
+	"BehindARouterTheLastReadServesDuringAnOutage": func(t *testing.T, b *bundle) {
 		b.append(t, msgs("e", "", 3, "h", "paused")...)
 		b.pause(t, "paused")
 		s, proxy := b.proxiedStoreNoRetries(t)
 		s.AssumeMongos()
 		s.SetWallClock(b.clock.Now)
 		opts := outbox.ClaimOptions{Handlers: []string{"h", "paused"}, Limit: 1, LeaseFor: time.Hour}
-		for _, want := range []string{"h:e-0", "h:e-1"} {
+		for _, want := range []string{"h:e-0", "h:e-1", "h:e-2"} {
 			ds, err := s.Claim(t.Context(), opts)
 			require.NoError(t, err)
 			require.Equal(t, []string{want}, idsOf(ds))
 			proxy.OnRequest(rejectRecordReads(codeHostUnreachable, 1000))
 			b.clock.Advance(time.Minute)
 		}
-		_, err := s.Claim(t.Context(), opts)
-		require.ErrorContains(t, err, "read the paused handlers")
-		proxy.OnRequest(nil)
-		ds, err := s.Claim(t.Context(), opts)
-		require.NoError(t, err)
-		require.Equal(t, []string{"h:e-2"}, idsOf(ds))
 	},
 
 	"DamagedPausesStopClaims": func(t *testing.T, b *bundle) {

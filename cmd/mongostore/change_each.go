@@ -114,7 +114,7 @@ func (x *executionBackend) changeEach(ctx context.Context, ids []string, effect 
 		in, err := x.inspectByExecutionOrEntryID(ctx, id)
 		switch {
 		case errors.Is(err, mongostore.ErrNotFound):
-			err = a.executionNotFoundError(ctx, id)
+			err = a.executionNotFoundError(id)
 		case err != nil || seen[in.Summary.ID]:
 		case in.Summary.ID != id && !hasEntry(in, id):
 			err = set.reportSkip(&skipError{exitError{exitNotFound, "entry " + shellQuoteID(id) + " is not pending", "see " + a.suggest("show", in.Summary.ID)}})

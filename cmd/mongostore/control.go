@@ -66,7 +66,7 @@ func (x *executionBackend) planRunChange(ctx context.Context, id string, c runCh
 	}
 	switch {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return nil, a.executionNotFoundError(ctx, id)
+		return nil, a.executionNotFoundError(id)
 	case err == nil && run.Summary.Err != nil:
 		err = run.Summary.Err
 	case err == nil:

@@ -24,7 +24,6 @@ func checkDatabaseHasStore(ctx context.Context, x *checkup) error {
 		x.skipRemainingChecks = len(x.requiredCollections()) == 0 && len(x.queues) == 0
 		return err
 	}
-	x.noteIfExecutionStoreNeedsFlag(ctx)
 	if x.hasExecutionsCollection() && !x.useOutbox || x.hasOutbox() || len(x.queues) > 0 {
 		x.notePrefixWithoutStore()
 		return nil

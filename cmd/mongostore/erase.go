@@ -65,7 +65,7 @@ func (x *executionBackend) previewErase(ctx context.Context, id string) ([]flow.
 	a := x.app
 	switch runs, err := x.engine.PreviewErase(ctx, id); {
 	case errors.Is(err, mongostore.ErrNotFound):
-		return nil, a.executionNotFoundError(ctx, id)
+		return nil, a.executionNotFoundError(id)
 	case errors.Is(err, mongostore.ErrConflict):
 		return nil, cannotChange("cannot erase "+a.nameItem(id)+": "+strings.Replace(err.Error(), mongostore.ErrConflict.Error()+": ", "", 1), "")
 	default:

@@ -204,7 +204,7 @@ func (a *app) noteQueuesWithResults(ctx context.Context, act commandFunc, err er
 }
 
 // executionNotFoundError returns the error for an ID that the selected store or queue lacks.
-func (a *app) executionNotFoundError(_ context.Context, id string) error {
+func (a *app) executionNotFoundError(id string) error {
 	noun, _ := a.itemNouns()
 	return notFoundError(noun, id, a.queueCommand("list"))
 }

@@ -47,7 +47,7 @@ func redoCommand(flags *flag.FlagSet) commandFunc {
 			preview, err = x.previewRedo(ctx, selection)
 		}
 		if id, isUnknown := errors.AsType[runquery.UnknownRunError](err); isUnknown {
-			return a.executionNotFoundError(ctx, string(id))
+			return a.executionNotFoundError(string(id))
 		}
 		if errors.Is(err, runquery.ErrNoIndexOfFailures) {
 			return &exitError{exitProblemFound, runquery.ErrNoIndexOfFailures.Error(), "run `" + a.queueCommand("setup") + " -yes`"}

@@ -22,10 +22,11 @@ type restoredStore struct {
 }
 
 var afterRestoreCmd = subcommand{
-	name:        "after-restore",
-	defineFlags: afterRestoreCommand,
-	changesData: true,
-	summary:     "keep a restored database from reusing entry IDs or repeating effects",
+	name:           "after-restore",
+	defineFlags:    afterRestoreCommand,
+	changesData:    true,
+	assumesNoStore: true,
+	summary:        "keep a restored database from reusing entry IDs or repeating effects",
 	help: `  Run it before any process of the application starts. It covers the execution
   store and every workflow queue with the selected -prefix.
   With workflows, add -pause, and follow docs/backups.md#restoring-a-backup.

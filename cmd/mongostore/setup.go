@@ -60,10 +60,11 @@ type indexedCollection struct {
 }
 
 var setupCmd = subcommand{
-	name:        "setup",
-	defineFlags: setupCommand,
-	changesData: true,
-	summary:     "create the collections and indexes of a store, and optionally shard it",
+	name:           "setup",
+	defineFlags:    setupCommand,
+	changesData:    true,
+	assumesNoStore: true,
+	summary:        "create the collections and indexes of a store, and optionally shard it",
 	help: `  It sets up the execution store, or the store that -outbox, -flow or -queue
   selects. It is safe to repeat, and waits until the indexes are built.
   It includes the limits of a queue once an engine has declared one.

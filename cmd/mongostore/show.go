@@ -47,7 +47,7 @@ func showCommand(flags *flag.FlagSet) commandFunc {
 		}
 		inspection, err := x.inspectByExecutionOrEntryID(ctx, args[0])
 		if errors.Is(err, mongostore.ErrNotFound) {
-			return a.executionNotFoundError(ctx, args[0])
+			return a.executionNotFoundError(args[0])
 		}
 		if err != nil {
 			return err

@@ -15,8 +15,8 @@ import (
 func (a *app) selectOnlyStore(ctx context.Context) {
 	cmd := a.line.cmd
 	a.mustNameExecutionStore = a.line.hasAnyFlag("flow", "outbox") && !a.useFlow && !a.useOutbox
-	namesStore := a.line.hasAnyFlag("flow", "queue", "outbox") || a.line.hasAnyFlag(executionStoreFlags...)
-	if namesStore || cmd.needsNoServer || cmd.opensBothStores || cmd.name == "after-restore" { // the last two cover the whole database
+	namesStore := a.line.hasAnyFlag("flow", "queue", "outbox", "accept-status") // only an execution store has the last one
+	if namesStore || cmd.needsNoServer || cmd.opensBothStores || cmd.assumesNoStore {
 		return
 	}
 	only, err := a.connectAndFindOnlyStore(ctx)
@@ -35,9 +35,6 @@ func (a *app) selectOnlyStore(ctx context.Context) {
 		a.warnings = append(a.warnings, "using "+a.impliedFlag+", because no other store or queue of database "+a.dbName+" is in use")
 	}
 }
-
-// executionStoreFlags are the flags of subcommands that only an execution store accepts.
-var executionStoreFlags = []string{"split-at", "by-definition", "accept-status"}
 
 // maySelect reports whether s differs from the store that the command line selects by default, and no flag or variable points elsewhere.
 func (a *app) maySelect(s foundStore) bool {
@@ -72,11 +69,16 @@ func (a *app) connectAndFindOnlyStore(ctx context.Context) (*foundStore, error) 
 	return only, err
 }
 
-// findOnlyStore returns the only store that is in use, or if none is, the only one that exists. It returns nil if there are several.
+// findOnlyStore returns the only store that exists, or else the only one that is in use. It returns nil if there are several.
 func (a *app) findOnlyStore(ctx context.Context) (only *foundStore, _ error) {
 	stores, err := a.findStores(ctx)
-	if err != nil {
+	switch {
+	case err != nil:
 		return nil, err
+	case len(stores) == 1:
+		return &stores[0], nil
+	case a.line.cmd.deletesInBulk: // a periodic purge of an idle store must not begin to delete runs
+		return nil, nil
 	}
 	for _, s := range stores {
 		switch isInUse, err := a.isInUse(ctx, s); {
@@ -89,18 +91,7 @@ func (a *app) findOnlyStore(ctx context.Context) (only *foundStore, _ error) {
 			only = &s
 		}
 	}
-	if only == nil && len(stores) == 1 && a.line.cmd.name != "setup" { // a script may be setting up one new store after another
-		return &stores[0], nil
-	}
 	return only, nil
-}
-
-// noteIfExecutionStoreNeedsFlag keeps a command that doctor suggests for an unused execution store from selecting another store.
-func (a *app) noteIfExecutionStoreNeedsFlag(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	only, _ := a.findOnlyStore(ctx) // after an error, that command still says which store it uses
-	a.mustNameExecutionStore = only != nil && only.kind != executionStoreKind
 }
 
 // missingItemError is the error for an ID that the selected store lacks.

@@ -49,8 +49,9 @@ func TestCommandsUseTheOnlyQueueInUse(t *testing.T) {
 			s.requireRun(t, "signal ok approval 1 -yes", exitOK)
 
 			notice := "using " + flag + ", because no other store or queue of database " + s.db.Name() + " is in use"
-			s.requireRun(t, "purge -older 1d", exitDryRun, notice, "1 finished run", "run again with -yes "+flag)
-			s.requireRun(t, "setup", exitDryRun, notice)
+			s.requireRun(t, "pause ok", exitDryRun, notice, "run again with -yes "+flag)
+			s.requireRun(t, "purge -older 1d -yes", exitOK, "0 of 0 finished executions") // a periodic job for the unused store
+			require.NotContains(t, s.run(t, "setup").err, notice)
 			s.requireRun(t, "after-restore -yes", exitOK)
 			s.requireRun(t, "delete fail -yes", exitOK, notice)
 		})
@@ -65,7 +66,7 @@ func TestFlagsAndVariablesWinOverTheOnlyQueueInUse(t *testing.T) {
 	s.requireRun(t, "show absent -flow=false", exitNotFound, "`mongostore list -flow=false`")
 	s.requireRun(t, "show ok -flow", exitNotFound, "use -queue mail for")
 	s.requireRun(t, "show ok -outbox", exitNotFound, "use -queue mail for")
-	for _, line := range []string{"purge -older 1d -prefix typo_", "purge -older 1d -outbox-prefix x_", "setup -by-definition"} {
+	for _, line := range []string{"pause ok -prefix typo_", "pause ok -outbox-prefix x_", "repair -all -accept-status X"} {
 		require.NotContains(t, s.run(t, strings.Fields(line)...).err, "using -queue", line)
 	}
 	s.queueVariable = "other"
@@ -87,7 +88,7 @@ func TestStoreWithAnotherPrefixPreventsTheChoice(t *testing.T) {
 	t.Parallel()
 	s, _ := newOnlyRunsFixture(t, "")
 	commit(t, s.setUpStore(t, mongostore.Config{Prefix: "app_"}), order{Header: mongostore.Header{ID: "x"}}, mongostore.Changes{})
-	s.requireRun(t, "purge -older 1d -yes", exitOK, "0 of 0 finished executions")
+	s.requireRun(t, "delete fail -yes", exitNotFound, "use -flow for")
 }
 
 func TestCollectionsOfTheApplicationAreNoStores(t *testing.T) {
@@ -106,17 +107,11 @@ func TestNewQueueIsUsedIfNoOtherStoreExists(t *testing.T) {
 	s := newFixture(t, mongotest.Standalone(t))
 	s.requireRun(t, "setup -queue mail -yes", exitOK)
 	s.requireRun(t, "stats -json", exitOK, `"retrying"`)
+	s.requireRun(t, "purge -older 1d -yes", exitOK, "0 of 0 finished runs")
 
 	s.requireRun(t, "setup -yes", exitOK)
 
 	require.NotContains(t, s.requireRun(t, "stats -json", exitOK).out, `"retrying"`)
-}
-
-func TestDoctorNamesAnUnusedStoreInItsRemedy(t *testing.T) {
-	t.Parallel()
-	s, _ := newOnlyRunsFixture(t, "")
-	require.NoError(t, s.db.Collection("executions").Indexes().DropOne(t.Context(), "due_at_partial"))
-	require.Contains(t, s.doctorReport(t, "", exitProblemFound)["setup bad"], "-flow=false")
 }
 
 func TestCommandsUseTheOutboxUntilAnotherStoreIsInUse(t *testing.T) {

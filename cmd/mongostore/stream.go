@@ -71,7 +71,7 @@ func streamCommand(flags *flag.FlagSet) commandFunc {
 			return &exitError{exitNotFound, "the next items are past flow.Options.Retention, and were deleted", "run the command again"}
 		case errors.Is(err, mongostore.ErrNotFound) && !a.queueHasRun(ctx, a.queueName, id):
 			// The case checks that no run has this ID, because ErrNotFound can also mean that a new run has replaced the streamed one.
-			return a.executionNotFoundError(ctx, id)
+			return a.executionNotFoundError(id)
 		}
 		return err
 	}
