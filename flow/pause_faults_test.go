@@ -14,8 +14,8 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// crashAtWrite lets the nth write reach the server only if isApplied, and cuts its reply and all later commands.
-func crashAtWrite(proxy *mongotest.Proxy, n int64, isApplied bool) (hasCrashed func() bool) {
+// cutFromWrite lets the nth write reach the server only if isApplied, and cuts its reply and all later commands.
+func cutFromWrite(proxy *mongotest.Proxy, n int64, isApplied bool) (hasCrashed func() bool) {
 	var writes atomic.Int64
 	proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
 		isWrite := m.Command == "update" || m.Command == "findAndModify"
@@ -54,7 +54,7 @@ func pauseAndResumeWithCrash(f *fixture, write int64, isApplied bool) (hasCrashe
 	worker := func() pausable { return newPausable(f.engine(flow.Options{}), steps) }
 	web := worker()
 	operator, proxy := engineBehindProxy(f, flow.Options{})
-	crashed := crashAtWrite(proxy, write, isApplied)
+	crashed := cutFromWrite(proxy, write, isApplied)
 	start(f, web.ship, "parked", 0)
 
 	_, err := operator.PauseWorkflow(t.Context(), "ship", "")
