@@ -91,7 +91,7 @@ func (q *Queue) RecentFailures(ctx context.Context) (Failures, error) {
 	const (
 		maxRecentFailures = 1000
 		minSurgeRuns      = 10
-		maxUntalliedRuns  = 1000 // the latest ones stand for any others that no engine has counted yet
+		maxUntalliedRuns  = 500 // the latest ones stand for any others that no engine has counted yet
 	)
 	now := q.store.Now()
 	f, err := q.GroupFailures(ctx, FailedSelection{From: now.Add(-24 * time.Hour).Truncate(time.Second)}, maxRecentFailures)
