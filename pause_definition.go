@@ -120,7 +120,7 @@ func (s *Store) parkPausedRuns(ctx context.Context, due []claimableExecution, pa
 	if len(byWorkflow) == 0 {
 		return due, nil
 	}
-	pauses, err := flowSupport{s}.DefinitionPauses(ctx)
+	pauses, err := s.confirmPauses(ctx)
 	for name, runs := range byWorkflow {
 		switch {
 		case err != nil:

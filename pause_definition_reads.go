@@ -96,13 +96,13 @@ func (f flowSupport) pausedDefinitionsAt(ctx context.Context, at time.Time) ([]s
 		return names, nil
 	}
 	mayKeepNames := f.isSharded() && !validUntil.IsZero()
-	readCtx, cancel := f.withOpTimeout(withoutSession(ctx))
-	defer cancel()
+	readCtx := ctx
 	if mayKeepNames {
+		var cancel context.CancelFunc
 		readCtx, cancel = context.WithTimeout(readCtx, routerPausesTimeout)
 		defer cancel()
 	}
-	pauses, err := f.readPauses(readCtx, f.counters.Clone(options.Collection().SetReadConcern(readconcern.Local())))
+	pauses, err := f.DefinitionPauses(readCtx)
 	if err == nil || !mayKeepNames || ctx.Err() != nil {
 		return namesInForce(pauses), err
 	}
@@ -111,15 +111,22 @@ func (f flowSupport) pausedDefinitionsAt(ctx context.Context, at time.Time) ([]s
 	return names, nil
 }
 
-// DefinitionPauses returns the stored pauses, sorted by name. The result is never stale, at the cost of a majority write.
+// DefinitionPauses returns the stored pauses, sorted by name. It does not wait for a majority.
 func (f flowSupport) DefinitionPauses(ctx context.Context) ([]document.DefinitionPause, error) {
 	ctx, cancel := f.withOpTimeout(withoutSession(ctx))
 	defer cancel()
-	counters, err := f.currentReaderOf(ctx, f.counters.Collection)
+	return f.readPauses(ctx, f.counters.Clone(options.Collection().SetReadConcern(readconcern.Local())))
+}
+
+// confirmPauses is like DefinitionPauses, but a former primary cannot answer it.
+func (s *Store) confirmPauses(ctx context.Context) ([]document.DefinitionPause, error) {
+	ctx, cancel := s.withOpTimeout(ctx)
+	defer cancel()
+	counters, err := s.currentReaderOf(ctx, s.counters.Collection)
 	if err != nil {
 		return nil, wrapDriverError("read the paused workflows", "", err)
 	}
-	return f.readPauses(ctx, counters)
+	return s.readPauses(ctx, counters)
 }
 
 func (s *Store) readPauses(ctx context.Context, counters *mongo.Collection) ([]document.DefinitionPause, error) {

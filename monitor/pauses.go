@@ -55,6 +55,17 @@ func (m *monitor) loadPauses(r *pageRequest) (loadedPage, error) {
 	return loadedPage{title: "Pauses", templateData: tables}, nil
 }
 
+func (m *monitor) readWorkflowPause(r *pageRequest, p *runPage) error {
+	if !p.Summary.FinishedAt.IsZero() {
+		return nil
+	}
+	pause, err := m.runs.queries.PauseOf(r.ctx, p.Summary.DefinitionID)
+	if pause != nil {
+		p.WorkflowPause = &pauseRow{*pause, r.newTimeView(pause.Since)}
+	}
+	return err
+}
+
 // addPauses adds a finding for each pause of kind.
 func (l *findingList) addPauses(r *pageRequest, kind admin.Pausable) {
 	pauses, err := kind.Pauses(r.ctx)

@@ -30,6 +30,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	runs.Clock.Advance(5 * time.Minute)
 	require.Contains(t, post(t, pages, pausesURL, pause).Header.Get("Location"), "done=pause+exists")
 	requireText(t, readOnly, "/", "Some work is paused", "The workflow “order” has been paused for 5 min", "<b>carrier</b> is down")
+	requireText(t, readOnly, "/?page=execution&id=order-1042", "The workflow is paused")
 	require.NotContains(t, monitortest.Get(t, readOnly, pausesURL).Body, `method="post"`)
 
 	resume := formOfButton(t, monitortest.Get(t, pages, pausesURL).Body, "Resume")

@@ -25,7 +25,8 @@ type runPage struct {
 	Family              *family
 	IsSchedule          bool // the run implements a schedule of Workflow.Schedule
 	IsEditableSchedule  bool
-	IsIdle              bool // the run is not paused, and has not changed for over admin.OverdueAfter
+	IsIdle              bool      // the run is not paused, and has not changed for over admin.OverdueAfter
+	WorkflowPause       *pauseRow // nil unless the run is unfinished and its workflow is paused
 	Started             timeView
 	Duration            string
 	Failure             *runFailure // nil unless the run is retrying
@@ -111,6 +112,9 @@ func (m *monitor) loadRun(r *pageRequest, page loadedPage, execution *executionP
 			return page, err
 		}
 	}
+	if err := m.readWorkflowPause(r, p); err != nil {
+		return page, err
+	}
 	p.setOutline(r, d)
 	p.setSlots()
 	p.setResolvable(d)
@@ -143,7 +147,7 @@ func (p *runPage) setOutline(r *pageRequest, d *flow.Description) {
 	p.Duration = formatRunDuration(d.StartedAt, p.Summary.FinishedAt, r.now)
 	// IsIdle makes the page warn that work is overdue. Do not warn right after an action ("done" is set): the end of a pause, for example,
 	// releases work that became due long ago, and no engine has had time to claim it.
-	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && !r.query.Has("done")
+	p.IsIdle = p.Updated.IsOverdue() && !p.Paused.IsSet() && p.WorkflowPause == nil && !r.query.Has("done")
 	p.CanResume = runquery.ResumeVerdict(runquery.ConditionOf(p.Inspection)).ChangesRun()
 	p.Rewound = r.newTimeView(p.Stored.CurrentRewind().At)
 	p.Periods = newPeriodRows(r, d)
@@ -279,7 +283,7 @@ func (p *runPage) setPendingCalls(r *pageRequest, pending []flow.Pending, signal
 func (p *runPage) newPendingCallRow(r *pageRequest, call flow.Pending) pendingCallRow {
 	return pendingCallRow{
 		callName: p.parseCallName(call.Name), Error: call.Error, Attempts: call.Attempts,
-		Since: r.newTimeView(call.Since), Until: r.newTimeView(call.Until), IsPaused: p.Paused.IsSet(),
+		Since: r.newTimeView(call.Since), Until: r.newTimeView(call.Until), IsPaused: p.Paused.IsSet() || p.WorkflowPause != nil,
 		IsOverdue: p.IsIdle && r.newTimeView(call.Until).IsOverdue(),
 	}
 }

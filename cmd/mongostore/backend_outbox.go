@@ -34,6 +34,7 @@ func (d *outboxBackend) readStats(ctx context.Context) (storeStats, error) {
 		{"processing", s.Processing, "being processed by a handler", d.app.outboxCommand("stats") + " -running"},
 		{"long_running", s.LongRunning, "long-running (the handler may be hung)", d.app.outboxCommand("stuck")},
 		{"backing_off", s.BackingOff, "backing off until the next attempt", d.app.outboxCommand("stuck")},
+		{"handler_paused", s.Paused, "pending for a paused handler", d.app.outboxCommand("doctor")},
 		{"completed", s.Completed, "completed", d.app.outboxCommand("purge")},
 		{"dead", s.Dead, "dead-lettered", d.app.outboxCommand("dead") + " -causes"},
 	}}, err

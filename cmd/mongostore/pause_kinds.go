@@ -141,6 +141,18 @@ func (a *app) resumeKindCommand(noun, name string) string {
 	return a.queueCommand("resume") + " -definition " + shellQuoteID(name) + " -yes"
 }
 
+// addPauseOfWorkflow gives the pause of an unfinished run's workflow as the reason why the run waits.
+func (d *executionDetails) addPauseOfWorkflow(ctx context.Context, x *executionBackend) error {
+	if x.engine == nil || !d.FinishedAt.IsZero() {
+		return nil
+	}
+	pause, err := x.runQueries().PauseOf(ctx, d.Definition)
+	if pause != nil {
+		d.Why = x.app.describePause("workflow", *pause) + "; use `" + x.app.resumeKindCommand("workflow", pause.Name) + "`"
+	}
+	return err
+}
+
 func checkPausedWorkflows(ctx context.Context, x *checkup) error {
 	if !x.useFlow || !x.hasExecutionsCollection() {
 		return errNotApplicable

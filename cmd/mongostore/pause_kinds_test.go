@@ -24,6 +24,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	s.requireRun(t, "pause -definition order -reason outage"+unprintable+" -yes", exitOK, "pause: 1 of 1 workflow")
 	s.clock.Advance(20 * time.Minute)
 	s.requireRun(t, "pause -definition order -yes", exitOK, "has been paused for 20m", "pause: 0 of 0")
+	s.requireRun(t, "show first", exitOK, "workflow order has been paused for 20m")
 	note := s.doctorReport(t, "-flow", exitOK)["pauses note"]
 	require.Regexp(t, "workflow order has been paused for 20m; the reason is: outage.*`mongostore resume .*-definition order -yes`", note)
 	require.NotContains(t, note, "\x1b")
@@ -48,6 +49,7 @@ func TestPauseAHandler(t *testing.T) {
 
 	s.requireRun(t, "pause -handler fx -yes", exitNotFound, "the known handlers are: fax")
 	s.requireRun(t, "pause -handler fax -reason outage -yes", exitOK, "pause: 1 of 1 handler")
+	s.requireRun(t, "stats -outbox -json", exitOK, `"handler_paused":1`)
 	report := s.doctorReport(t, "", exitOK) // the backlog is not overdue
 	require.Regexp(t, "handler fax has been paused for .*outage.*-outbox -handler fax -yes", report["outbox-pauses note"])
 

@@ -60,7 +60,7 @@ func showCommand(flags *flag.FlagSet) commandFunc {
 		if readErr == nil && x.engine != nil {
 			readErr = d.addRun(ctx, a, x.engine)
 		}
-		readErr = cmp.Or(readErr, d.addBlockedDescendants(ctx, x))
+		readErr = cmp.Or(readErr, d.addBlockedDescendants(ctx, x), d.addPauseOfWorkflow(ctx, x))
 		if d.Restored {
 			d.Why = "paused after a restore; check its effects, then use " + a.suggest("resume", d.ID)
 		} else if !d.PausedAt.IsZero() {

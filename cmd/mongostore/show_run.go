@@ -210,9 +210,9 @@ func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 	case len(d.Dead) > 0:
 		return "dead-lettered; fix the cause, then resume the run"
 	case admin.EndedWithFailedCall(d.State) && d.Parent != "":
-		return "a step failed; if the parent ended with that error, fix the cause, then use `" + a.queueCommand("resume") + "`"
+		return "it has failed; if the parent ended with that error, fix the cause, then use `" + a.queueCommand("resume") + "`"
 	case admin.EndedWithFailedCall(d.State):
-		return "a step failed; fix the cause, then use `" + a.queueCommand("resume") + "`, or rewind the run if a stored result is wrong"
+		return "it has failed; fix the cause, then use `" + a.queueCommand("resume") + "`, or rewind the run if a stored result is wrong"
 	case !d.RunningSince.IsZero():
 		return "a step is still running after " + formatDuration(now.Sub(d.RunningSince)) + " and may be hung"
 	case d.LeasedUntil.After(now):

@@ -2,6 +2,7 @@ package runquery
 
 import (
 	"context"
+	"slices"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
@@ -12,6 +13,15 @@ type workflowPauser interface {
 	Store() *mongostore.Store
 	PauseWorkflow(ctx context.Context, workflow, reason string) (bool, error)
 	ResumeWorkflow(ctx context.Context, workflow string) (bool, error)
+}
+
+// PauseOf returns the pause of a workflow, or nil if it has none.
+func (q *Queue) PauseOf(ctx context.Context, workflow string) (*admin.Pause, error) {
+	pauses, err := q.storeInternals.DefinitionPauses(ctx)
+	if i := slices.IndexFunc(pauses, func(p admin.Pause) bool { return p.Name == workflow }); i >= 0 {
+		return &pauses[i], nil
+	}
+	return nil, err
 }
 
 // PausableWorkflows returns the workflows of an engine's queue.
