@@ -52,7 +52,7 @@ func TestFailedRunsAreSelectedByWorkflowTimeAndCause(t *testing.T) {
 	deploy.Order(t, monitortest.Declined, 1)
 	for filter, want := range map[string]string{
 		"": "Redo 3 runs", "&period=hour": "Redo 1 run", "&until=2026-03-12T10:00": "Redo 2 runs", "&cause=order-*": "Redo 2 runs",
-		"&definition=mail": "No failed run matches", "&id=order-1": "Redo 1 run",
+		"&definition=mail": "No failed run matches", "&id=order-1": "Redo 1 run", "&until=2026-03-14T10:00": "No failed run matches",
 	} {
 		require.Contains(t, visibleText(t, h, failedRunsURL+filter), want, filter)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"time"
 
 	"github.com/execstore/mongostore/internal/base/causes"
 	"github.com/execstore/mongostore/internal/runs/runquery"
@@ -36,6 +37,9 @@ func parseFailedFilter(query url.Values) (f failedFilter, err error) {
 	}
 	f.Period, err = parseStartPeriod(query)
 	f.Period = cmp.Or(f.Period, startPeriod{Preset: "day"})
+	if f.Period.From.IsZero() && !f.Period.Until.IsZero() { // an end alone must not select the failures of earlier months
+		f.Period.From = f.Period.Until.Add(-24 * time.Hour)
+	}
 	return f, err
 }
 

@@ -24,7 +24,8 @@ func TestPauseAWorkflow(t *testing.T) {
 	readOnly := monitor.New(runs.Engine.Store(), viewOnly)
 	pause := url.Values{"do": {"pause workflow"}, "entry": {"order"}, "reason": {"<b>carrier</b> is down"}}
 	requireErrorPage(t, post(t, readOnly, pausesURL, pause), http.StatusForbidden, "Not allowed")
-	requireErrorPage(t, post(t, pages, pausesURL, url.Values{"do": {"pause workflow"}, "entry": {"oder"}}), http.StatusNotFound, "Unknown workflow")
+	misspelt := url.Values{"do": {"pause workflow"}, "entry": {"oder"}}
+	requireErrorPage(t, post(t, pages, pausesURL, misspelt), http.StatusNotFound, "Unknown workflow")
 
 	require.Contains(t, post(t, pages, pausesURL, pause).Header.Get("Location"), "done=pause+began")
 	runs.Clock.Advance(5 * time.Minute)

@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
@@ -95,11 +93,8 @@ func (x *executionBackend) acceptDifferences(ctx context.Context, ids []string, 
 		return &exitError{exitProblemFound, "nothing was changed, because the runs or their differences have changed since the preview",
 			"check the differences again, and then pass " + seenFlag}
 	}
-	err := set.apply(ctx, planned)
-	if exit, ok := errors.AsType[*exitError](err); ok && exit.exitCode == exitDryRun {
-		exit.suggestedFix = strings.Replace(exit.suggestedFix, "-yes", seenFlag+" -yes", 1)
-	}
-	return err
+	planned.confirmingFlags = seenFlag
+	return set.apply(ctx, planned)
 }
 
 // acceptChange returns the change that accepts a run's differences. Its check adds them to runs.

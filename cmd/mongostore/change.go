@@ -22,6 +22,7 @@ type plannedChange struct {
 	preview                  *runquery.Preview // for rewind and resolve
 	earlierIDs               []string          // for requeue: the dead letters that are included to keep the order
 	redo                     *runquery.RedoPreview
+	confirmingFlags          string // the flags that tie a call with -yes to this preview
 	doneCount                *atomic.Int64
 	perform                  func(ctx context.Context) (int64, error)
 }
@@ -75,7 +76,7 @@ func (a *app) applyChange(ctx context.Context, c plannedChange) (err error) {
 		}
 	}
 	if err == nil && !a.changesConfirmed && c.affectedCount > 0 {
-		flag := joinWords([]string{"-yes", a.impliedFlag}) // so that the change reaches the store of this preview
+		flag := joinWords([]string{c.confirmingFlags, "-yes", a.impliedFlag}) // so that the change reaches the store of this preview
 		if a.line.hasSeparator {
 			flag += " before --"
 		}

@@ -12,14 +12,14 @@ import (
 )
 
 var discardCmd = subcommand{
-	name:          "discard",
-	argsSynopsis:  "[ENTRY...]",
-	maxArgs:       -1,
-	defineFlags:   discardCommand,
-	changesData:   true,
-	deletesInBulk: true,
-	summary:       "remove dead letters permanently, selected by ID or by cause",
-	help:          "  It refuses a dead letter that a workflow run needs in order to continue.\n",
+	name:             "discard",
+	argsSynopsis:     "[ENTRY...]",
+	maxArgs:          -1,
+	defineFlags:      discardCommand,
+	changesData:      true,
+	assumesSoleStore: true,
+	summary:          "remove dead letters permanently, selected by ID or by cause",
+	help:             "  It refuses a dead letter that a workflow run needs in order to continue.\n",
 }
 
 func discardCommand(flags *flag.FlagSet) commandFunc {

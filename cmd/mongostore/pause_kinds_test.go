@@ -18,6 +18,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	mongotest.SkipIfShort(t, "needs a database of its own")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "first")
+	s.useOutboxToo(t)
 
 	s.requireRun(t, "pause -definition oder", exitNotFound, "workflow oder not found", "the known workflows are: order")
 	s.requireRun(t, "pause -definition order", exitDryRun, "would begin no further step", "resume", "-definition order -yes")
@@ -43,6 +44,7 @@ func TestPauseAHandler(t *testing.T) {
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	store := s.setUpOutbox(t)
 	bus := recordFax(t, store)
+	commit(t, s.setUpStore(t, mongostore.Config{}), order{Header: mongostore.Header{ID: "o-1"}}, mongostore.Changes{})
 	require.NoError(t, store.Transaction(t.Context(), func(ctx context.Context) error {
 		return bus.Publish(ctx, outbox.PublishOptions{Key: "k", NotBefore: time.Now().Add(-time.Hour)}, faxRequested{})
 	}))

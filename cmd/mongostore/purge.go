@@ -14,12 +14,12 @@ type purgeFilter struct {
 }
 
 var purgeCmd = subcommand{
-	name:          "purge",
-	defineFlags:   purgeCommand,
-	changesData:   true,
-	deletesInBulk: true,
-	summary:       "delete old finished executions or outbox deliveries",
-	extraArgsHint: "quote the age or write it as one word, such as -older 90d",
+	name:             "purge",
+	defineFlags:      purgeCommand,
+	changesData:      true,
+	assumesSoleStore: true,
+	summary:          "delete old finished executions or outbox deliveries",
+	extraArgsHint:    "quote the age or write it as one word, such as -older 90d",
 	help: "  Executions with dead letters are kept until you requeue or discard those.\n" +
 		"  Without -flow, a child is kept until its parent has finished.\n",
 }

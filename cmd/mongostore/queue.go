@@ -36,8 +36,8 @@ var validQueueName = regexp.MustCompile(`^[A-Za-z0-9]*$`)
 // selectQueue selects the queue that the flags name, if any.
 func (a *app) selectQueue(cmd *subcommand) error {
 	if cmd.pausesKinds {
-		a.useFlow = a.useFlow || a.line.isSet("definition")
-		a.useOutbox = a.useOutbox || a.line.isSet("handler")
+		a.useFlow = a.useFlow || a.line.hasAnyFlag("definition")
+		a.useOutbox = a.useOutbox || a.line.hasAnyFlag("handler")
 	}
 	switch {
 	case cmd.impliesFlow && a.useOutbox:

@@ -56,7 +56,7 @@ func redoCommand(flags *flag.FlagSet) commandFunc {
 			return err
 		}
 		a.printRedoPreview(preview)
-		return x.applyRedo(ctx, preview)
+		return x.applyRedo(ctx, preview, selectionFlags.confirmingFlags(selection))
 	}
 }
 
@@ -76,7 +76,7 @@ func (x *executionBackend) previewRedo(ctx context.Context, s runquery.FailedSel
 	return preview, err
 }
 
-func (x *executionBackend) applyRedo(ctx context.Context, preview *runquery.RedoPreview) error {
+func (x *executionBackend) applyRedo(ctx context.Context, preview *runquery.RedoPreview, confirmingFlags string) error {
 	a := x.app
 	var done atomic.Int64
 	counts := map[runquery.RedoOutcome]int{}
@@ -94,6 +94,7 @@ func (x *executionBackend) applyRedo(ctx context.Context, preview *runquery.Redo
 	}
 	err := a.applyChange(ctx, plannedChange{
 		affectedCount: int64(len(preview.Targets)), effectDescription: "be redone", doneCount: &done, redo: preview,
+		confirmingFlags: confirmingFlags,
 		perform: func(ctx context.Context) (int64, error) {
 			err := x.runQueries().RedoAll(ctx, runquery.ControlOf(x.engine), preview.Targets, report)
 			return done.Load(), err

@@ -13,14 +13,15 @@ type failedRunFlags struct{ since, older, workflow, cause, causeID string }
 func addFailedRunFlags(flags *flag.FlagSet) *failedRunFlags {
 	f := new(failedRunFlags)
 	flags.StringVar(&f.since, "since", "", "select the runs that failed in the last `AGE`, such as 2h, or since a time")
-	flags.StringVar(&f.older, "older", "", "only runs that failed more than `AGE` ago, or before a time")
+	flags.StringVar(&f.older, "older", "", "only runs that failed more than `AGE` ago; -yes needs a time")
 	flags.StringVar(&f.workflow, "definition", "", "only runs of the workflow `NAME`")
 	flags.StringVar(&f.cause, "cause", "", "only runs whose error contains `TEXT`")
 	flags.StringVar(&f.causeID, "cause-id", "", "only runs with exactly the cause that has this `ID` in the preview")
 	return f
 }
 
-// parse requires -since for a selection, so that a forgotten flag cannot redo the failures of earlier months.
+// parse requires -since for a selection, so that a forgotten flag cannot redo the failures of earlier months. With -yes, it also
+// requires a fixed end, or a repeated command would redo the runs that have failed again since.
 func (f *failedRunFlags) parse(a *app, hasIDs bool) (s runquery.FailedSelection, err error) {
 	switch {
 	case hasIDs && *f != failedRunFlags{}:
@@ -40,7 +41,11 @@ func (f *failedRunFlags) parse(a *app, hasIDs bool) (s runquery.FailedSelection,
 	if s.From, err = parseFailureTime(f.since, a.now()); err != nil {
 		return s, usageErrorf("-since %s", err)
 	}
+	if _, err := parseTime(f.older); err != nil && a.changesConfirmed {
+		return s, usageErrorf("with -yes, redo requires -older TIME, so that a repetition redoes no run twice; omit -yes to get that time")
+	}
 	if f.older == "" {
+		s.Before = a.now().Add(time.Millisecond).Truncate(time.Millisecond)
 		return s, nil
 	}
 	if s.Before, err = parseFailureTime(f.older, a.now()); err != nil {
@@ -59,6 +64,14 @@ func parseFailureTime(text string, now time.Time) (time.Time, error) {
 		return t, nil
 	}
 	return parseCutoff(text, now)
+}
+
+// confirmingFlags returns the flag that applies a previewed selection, or "" if the command line needs no further one.
+func (f *failedRunFlags) confirmingFlags(s runquery.FailedSelection) string {
+	if _, err := parseTime(f.older); err == nil || f.since == "" {
+		return ""
+	}
+	return "-older " + s.Before.UTC().Format(time.RFC3339Nano)
 }
 
 // suggestRedo returns the command that previews the redo of exactly the runs of a group.

@@ -27,6 +27,26 @@ func newBadDeploy(t *testing.T) (*flowFixture, *monitortest.BadDeploy) {
 	return s, monitortest.NewBadDeploy(s.engine)
 }
 
+func (s *fixture) untilNow() string {
+	return " -older " + s.now().Add(time.Second).UTC().Format(time.RFC3339)
+}
+
+func TestRepeatedRedoSkipsRunsThatHaveFailedAgain(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s, deploy := newBadDeploy(t)
+	deploy.Order(t, "order", 2)
+	s.requireRun(t, "redo -since 1h -yes", exitUsage, "requires -older TIME")
+	hint := s.requireRun(t, "redo -since 1h", exitDryRun).err
+	apply := "redo -since 1h " + regexp.MustCompile(`-older \S+ -yes`).FindString(hint)
+	s.clock.Advance(time.Second)
+
+	s.requireRun(t, apply, exitOK, "redo: 2 of 2 runs")
+	s.drain(t)
+	require.Equal(t, "FAILED", s.describe(t, "order-1").Summary.Status)
+	s.requireRun(t, apply, exitOK, "nothing to redo")
+}
+
 func TestRedoPreviewsAndRedoesASelection(t *testing.T) {
 	t.Parallel()
 	s, deploy := newBadDeploy(t)
@@ -35,7 +55,7 @@ func TestRedoPreviewsAndRedoesASelection(t *testing.T) {
 	s.requireRun(t, "redo -since 1h", exitDryRun, "no carrier for order-*", "1 run resumes", "2 runs begin again", "2  step reserve",
 		"3 runs in database")
 	deploy.IsFixed.Store(true)
-	s.requireRun(t, "redo -since 1h -definition order -cause carrier -yes", exitOK, "redo: 2 of 2 runs")
+	s.requireRun(t, "redo -since 1h -definition order -cause carrier"+s.untilNow()+" -yes", exitOK, "redo: 2 of 2 runs")
 	s.drain(t)
 	require.Equal(t, "DONE", s.describe(t, "order-2").Summary.Status)
 	require.Equal(t, "FAILED", s.describe(t, "declined-1").Summary.Status)
@@ -86,7 +106,7 @@ func TestRedoSkipsARunThatHasFailedAgainSinceThePreview(t *testing.T) {
 			s.drain(t)
 		}
 	}
-	s.requireRun(t, "redo -since 1h -yes", exitProblemFound, "redo: 1 of 2 runs", `skipped: run "order-1"`, "1 run was not redone")
+	s.requireRun(t, "redo -since 1h -yes"+s.untilNow(), exitProblemFound, "redo: 1 of 2 runs", `skipped: run "order-1"`, "1 run was not redone")
 	s.drain(t)
 	require.EqualValues(t, 4, deploy.Charges.Load())
 }

@@ -99,11 +99,11 @@ func stageRuns(t *testing.T, s *roleFixture) (reads, changes []string) {
 	require.NoError(t, err)
 	require.NoError(t, engine.Terminate(t.Context(), "schedule sync", "by mistake"))
 	return withFlag("-flow", "schedules", "stats", "stats -running", "stuck", "show retry", "stream waiting",
-			"stream -follow fail", "list", "dead"),
+			"stream -follow fail", "list", "dead", "redo -since 1h -cause none"),
 		append([]string{"schedules restart sync", "start order new"}, withFlag("-flow", "signal waiting approval true", "cancel cancelled",
 			"discard-signals waiting approval", "terminate terminated", "terminate deleted", "delete deleted",
 			"resume fail", "retry retry", "pause waiting", "resume waiting", "pause -definition order", "resume -definition order",
-			"terminate -reason mistake redone", "redo -since 1h -cause mistake", "purge -older 0s")...)
+			"terminate -reason mistake redone", "redo redone", "purge -older 0s")...)
 }
 
 func withFlag(flag string, lines ...string) []string {

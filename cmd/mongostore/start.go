@@ -17,14 +17,15 @@ import (
 )
 
 var startCmd = subcommand{
-	name:         "start",
-	argsSynopsis: "WORKFLOW ID [JSON]",
-	minArgs:      2,
-	maxArgs:      3,
-	defineFlags:  startCommand,
-	changesData:  true,
-	impliesFlow:  true,
-	summary:      "start a workflow run",
+	name:             "start",
+	argsSynopsis:     "WORKFLOW ID [JSON]",
+	minArgs:          2,
+	maxArgs:          3,
+	defineFlags:      startCommand,
+	changesData:      true,
+	impliesFlow:      true,
+	assumesSoleStore: true,
+	summary:          "start a workflow run",
 	help: `  JSON is the input, by default null. Put -- before a negative number.
   With -yes, it fails if the ID already has a run with another input.
 ` + stdinJSONHelp,

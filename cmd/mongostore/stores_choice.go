@@ -77,7 +77,7 @@ func (a *app) findOnlyStore(ctx context.Context) (only *foundStore, _ error) {
 		return nil, err
 	case len(stores) == 1:
 		return &stores[0], nil
-	case a.line.cmd.deletesInBulk: // a periodic purge of an idle store must not begin to delete runs
+	case a.line.cmd.assumesSoleStore: // a script for a store that is still unused must not purge another, or start its runs there
 		return nil, nil
 	}
 	for _, s := range stores {

@@ -52,6 +52,7 @@ func TestCommandsUseTheOnlyQueueInUse(t *testing.T) {
 			s.requireRun(t, "pause ok", exitDryRun, notice, "run again with -yes "+flag)
 			s.requireRun(t, "purge -older 1d -yes", exitOK, "0 of 0 finished executions") // a periodic job for the unused store
 			require.NotContains(t, s.run(t, "setup").err, notice)
+			require.NotContains(t, s.run(t, "start", "order", "new").err, notice)
 			s.requireRun(t, "after-restore -yes", exitOK)
 			s.requireRun(t, "delete fail -yes", exitOK, notice)
 		})

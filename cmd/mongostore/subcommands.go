@@ -72,7 +72,7 @@ type subcommand struct {
 
 	pausesKinds           bool // its -definition implies -flow, and its -handler implies -outbox
 	assumesNoStore        bool // it creates a store, or covers all of them, so selectOnlyStore does not apply
-	deletesInBulk         bool // selectOnlyStore applies only if no other store exists
+	assumesSoleStore      bool // selectOnlyStore applies only if no other store exists
 	opensBothStores       bool // it uses both -prefix and -outbox-prefix, so neither causes a warning
 	triesQueuesIfNotFound bool // if its store or ID does not exist, it is repeated on each queue to suggest -flow or -queue
 	triesQueuesIfEmpty    bool // likewise if its listing is empty
