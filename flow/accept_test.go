@@ -309,7 +309,9 @@ func TestAcceptIsRepeatedAfterACrash(t *testing.T) {
 		s.begin(s.step("a"), awaitParcel)
 		s.rollBack(awaitParcel, s.step("b"))
 		s.signal("shipped")
-		accept := func(ctx context.Context, e *flow.Engine) error { return e.AcceptDifferences(ctx, "r", missed("step a")) }
+		accept := func(ctx context.Context, e *flow.Engine) error {
+			return e.AcceptDifferences(ctx, "r", missed("step a"))
+		}
 		thaw := s.freezeAtTheWrite(isApplied, accept)
 		s.drain(s.e)
 		s.requireStatus(s.e, "r", map[bool]string{false: "RETRYING", true: "DONE"}[isApplied])
