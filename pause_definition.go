@@ -20,9 +20,9 @@ import (
 // This file pauses and resumes all runs of a workflow, for package flow. The engine checks the pause before each step, and claims park the
 // runs that become due; see document.Park.
 //
-// No run stays parked after a resume. A claim reads the run, then confirms the pause, and then parks the run if its due_at is unchanged. A
-// resume marks the pause as ending, then changes the due_at of all due runs, and then unparks. So a claim that has confirmed the pause
-// either parks the run before the resume unparks, or not at all.
+// A claim reads the run, then confirms the pause, and then parks the run if its due_at is unchanged. A resume marks the pause as ending,
+// then changes the due_at of all due runs, and then unparks. So a claim that has confirmed the pause either parks the run before the resume
+// unparks, or not at all, unless another write has restored the old due_at meanwhile.
 
 // PauseDefinition stores a pause, and reports false if the workflow has one already.
 func (f flowSupport) PauseDefinition(ctx context.Context, name, reason string) (bool, error) {

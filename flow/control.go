@@ -43,6 +43,7 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id, reason string, prepar
 		}
 		r.clearSignalStartFlags()
 		r.markCancelled(e.now(), reason)
+		r.CancelledAfterTimeout = r.TimedOut || r.isPastDeadline(e.now())
 		if !r.finishIfCancelledBeforeStart(ch) {
 			r.forceWake(ch)
 		}

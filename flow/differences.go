@@ -138,8 +138,15 @@ func (d dryRun) withoutFalseDifferences() error {
 // applyDifferences stores the differences of bug, which may be nil, and adds their remedy to r's error. Call it after setting r.Blocked.
 func (r *run) applyDifferences(bug *bugError) {
 	r.Differences = runformat.Differences{}
-	if bug != nil && len(bug.differences) > 0 {
-		r.Differences = runformat.Differences{Until: r.Blocked.Until, All: runformat.MergeDifferences(bug.differences)}
-		r.Blocked.Error = shorten(r.Blocked.Error, texts.MaxBytes-len("...\n"+causes.AcceptAdvice)) + "\n" + causes.AcceptAdvice
+	if bug == nil || len(bug.differences) == 0 {
+		return
 	}
+	advice := causes.AcceptAdvice
+	if r.WasResumed() && slices.ContainsFunc(bug.differences, func(d difference) bool { return d.Member == "" }) {
+		advice = "The run has failed before, so a missed call may have undone its work, and cannot be accepted. " +
+			"To begin the run again, terminate and redo it."
+	} else {
+		r.Differences = runformat.Differences{Until: r.Blocked.Until, All: runformat.MergeDifferences(bug.differences)}
+	}
+	r.Blocked.Error = shorten(r.Blocked.Error, texts.MaxBytes-len("...\n"+advice)) + "\n" + advice
 }

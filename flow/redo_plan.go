@@ -56,6 +56,8 @@ func (e *Engine) checkRedoTarget(ctx context.Context, r *run) error {
 		return refuse("run %q is %s, and has not failed; to repeat its work, start a new run", r.ID, r.Status)
 	case r.ParentID != "":
 		return e.refuseChild(ctx, r)
+	case r.CancelledAfterTimeout:
+		return refuse("run %q was cancelled after its timeout; if its work is still wanted, start a new run", r.ID)
 	}
 	return nil
 }

@@ -12,14 +12,23 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A run that begins again has all its signals from the start, although they first arrived one by one. run.Redone keeps that from changing
-// the run's path: a Select chooses the same signal again, and a signal that was read does not hold an earlier wait as unexpected.
+// A run that begins again has all its signals from the start, although they first arrived one by one. So a Select that has chosen a signal
+// chooses it again, and a signal that was awaited does not hold an earlier wait as unexpected.
 
 // collectSignals sets d.signals to the read and the unread signals of the failed period.
 func (d *redo) collectSignals() error {
+	wasAwaited := map[string]bool{}
+	for _, cp := range d.stored {
+		if cp.Kind == runlog.KindSignal {
+			wasAwaited[runformat.ParseCall(cp.Name).Name] = true
+		} else {
+			wasAwaited[chosenSignal(cp)] = true
+		}
+	}
 	d.signals = d.signalsAfterDrop()
-	for i := range d.signals {
+	for i, s := range d.signals {
 		d.signals[i].AfterCancel = false
+		d.signals[i].Excused = s.Excused || wasAwaited[s.Name]
 	}
 	if !areWithinSignalLimits(d.signals, 2) {
 		return refuse("run %q cannot hold the %d signals that it has received; %s", d.run.ID, len(d.signals), otherRemedy)
@@ -31,18 +40,13 @@ func (d *redo) collectSignals() error {
 // before it reached the waits of its predecessor.
 func (d *redo) record(next bson.ObjectID) runformat.Redo {
 	earlier := d.run.CurrentRedo()
-	expected := slices.Clone(earlier.Expected)
 	choices := maps.Clone(earlier.Choices)
 	for _, cp := range d.stored {
-		if cp.Kind == runlog.KindSignal {
-			expected = append(expected, runformat.ParseCall(cp.Name).Name)
-		} else if name := chosenSignal(cp); name != "" {
-			expected = append(expected, name)
+		if name := chosenSignal(cp); name != "" {
 			choices = withKey(choices, cp.Name, name)
 		}
 	}
-	slices.Sort(expected)
-	return runformat.Redo{ValidIn: next, Count: earlier.Count + 1, Expected: slices.Compact(expected), Choices: choices}
+	return runformat.Redo{ValidIn: next, Count: earlier.Count + 1, Choices: choices}
 }
 
 // chosenSignal returns the name of a signal if cp belongs to a Select that has chosen one, and otherwise "".
@@ -69,9 +73,4 @@ func (r *run) sourcesByPriority(w waitCall) []source {
 		return sources
 	}
 	return slices.Concat(sources[i:i+1], sources[:i], sources[i+1:])
-}
-
-// wasExpectedBeforeRedo reports whether a period that r repeats has read or chosen a signal with the name of s.
-func (r *run) wasExpectedBeforeRedo(s signal) bool {
-	return slices.Contains(r.CurrentRedo().Expected, s.Name)
 }

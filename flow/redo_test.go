@@ -165,6 +165,34 @@ func TestRedoBeginsARunAgainThatHasFailedAfterItsTimeout(t *testing.T) {
 	})
 }
 
+func TestRedoRefusesARunThatWasCancelledAfterItsTimeout(t *testing.T) {
+	redoTest(t, func(t *testing.T, s *redoSaga) {
+		s.deploy(s.charge("a"), waitFor("go"))
+		startWith(s.fixture, s.w, "r", flow.StartOptions{Timeout: time.Hour})
+		s.drain(s.e)
+		s.clock.Advance(time.Hour)
+		require.NoError(t, s.operator.Cancel(s.ctx(), "r"))
+		s.drain(s.e)
+
+		require.ErrorIs(t, s.operator.Redo(s.ctx(), "r"), mongostore.ErrConflict)
+		s.requireOutcome("CANCELLED", "charge a", "refund a")
+	})
+}
+
+func TestRedoReadsASuppliedSignalAheadOfALateOne(t *testing.T) {
+	redoTest(t, func(t *testing.T, s *redoSaga) {
+		s.beginHeld(awaitAs[int](s.rewindSaga, "shipped"), s.bug)
+		s.sendJSON("shipped", "8")
+		s.drain(s.e)
+		require.NoError(t, s.supply(1, ""))
+		s.drain(s.e)
+
+		s.fixAndRedo()
+
+		s.requireOutcome("DONE", "charge book", "1", "refund book", "charge book", "1")
+	})
+}
+
 func TestRedoKeepsAPauseAndADelay(t *testing.T) {
 	redoTest(t, func(t *testing.T, s *redoSaga) {
 		s.deploy(s.request("a"))

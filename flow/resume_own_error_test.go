@@ -113,6 +113,12 @@ func TestResumedRunIsBlockedIfItSkipsARefundByHand(t *testing.T) {
 		s.resume()
 
 		s.requireBlocked("step refund", "pay", "refund")
+		s.requireBlocked("terminate and redo", "pay", "refund")
+		require.Empty(s.t, s.describe(s.e, "r").Differences, "accepting them would ship the refunded order")
+
+		require.NoError(s.t, s.operator.Terminate(s.ctx(), "r", "refunded"))
+		s.redo()
+		s.requireOutcome("DONE", "pay", "refund", "pay", "ship")
 	})
 }
 

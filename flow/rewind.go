@@ -132,17 +132,17 @@ func isWaitName(name string) bool {
 	return kind == runformat.SleepKind || kind == runformat.SignalKind || kind == runformat.SelectKind
 }
 
-// signalsAfterDrop returns the unread signals and those that the dropped checkpoints have read, in their original order. It leaves out the
-// signal of w.from. A signal without a send time stays without one, because the time of its checkpoint could make it late.
-func (w *rewind) signalsAfterDrop() []signal {
-	signals := slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
+// signalsAfterDrop returns the signals that the dropped checkpoints have read, in that order, and then the unread ones. Their numbers would
+// not do as the order, because a supplied signal goes before older ones. It leaves out the signal of w.from. A signal without a send time
+// stays without one, because the time of its checkpoint could make it late.
+func (w *rewind) signalsAfterDrop() (signals []signal) {
 	for _, cp := range w.dropped {
 		if cp.Kind == runlog.KindSignal && cp != w.from {
 			signals = append(signals, signal{Number: cp.Signal, Name: runformat.ParseCall(cp.Name).Name, Payload: cp.Data, At: cp.SentAt})
 		}
 	}
-	slices.SortFunc(signals, func(a, b signal) int { return cmp.Compare(a.Number, b.Number) })
-	return signals
+	unread := slices.DeleteFunc(slices.Clone(w.run.Signals), func(s signal) bool { return w.history.HasConsumed(s.Number) })
+	return append(signals, unread...)
 }
 
 func (w *rewind) selectSignals() error {

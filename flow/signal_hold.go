@@ -134,8 +134,7 @@ func (st *signalState) findUnexpected(r *run, isLate func(time.Time) bool, isCan
 	defer a.stateMu.Unlock()
 	i := slices.IndexFunc(r.Signals, func(s signal) bool {
 		isTimely := !isLate(s.At) && (!isCancel || r.precedesCancellation(s))
-		isExpected := st.isExpected[s.Name] || s.Excused || r.wasExpectedBeforeRedo(s)
-		return !isExpected && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s)
+		return !st.isExpected[s.Name] && !s.Excused && isTimely && !a.history.HasConsumed(s.Number) && !r.IsRequest(s)
 	})
 	if i < 0 || r.holdsSchedule() {
 		return nil

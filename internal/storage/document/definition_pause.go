@@ -103,7 +103,7 @@ func (s RunSweep) Of(found []bson.Raw) bson.D {
 const maxClockLeadSeconds = 60
 
 // Fence makes the workflow's due runs due a millisecond earlier. A claim that has read one of them before the end of the pause then cannot
-// park it, however late its write arrives.
+// park it afterwards.
 func Fence(name string, now float64) RunSweep {
 	return RunSweep{bson.D{e("due_at", op("$lte", now+maxClockLeadSeconds)), e("definition_id", name)}, op("$inc", op("due_at", -0.001))}
 }

@@ -6,8 +6,6 @@ import "go.mongodb.org/mongo-driver/v2/bson"
 type Redo struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Count   int64         `json:"count"`    // how many of the latest State.Restarts were redos
-	// Expected has the sorted names of the signals that the failed generations have read or chosen.
-	Expected []string `json:"expected,omitempty"`
 	// Choices maps the name of each Select that has chosen a signal to the name of that signal.
 	Choices map[string]string `json:"choices,omitempty"`
 }

@@ -140,6 +140,8 @@ type GenerationState struct {
 	ChildWaits     ChildWaits    `json:"child_waits,omitzero"` // read it with CurrentChildWaits
 	Differences    Differences   `json:"differences,omitzero"` // read it with CurrentDifferences
 	Accepted       Accepted      `json:"accepted,omitzero"`    // read it with CurrentAccepted
+	// CancelledAfterTimeout means that Cancel was called when the run had already timed out, which leaves no other trace.
+	CancelledAfterTimeout bool `json:"cancelled_after_timeout,omitempty"`
 }
 
 // ChildWaits counts the children for which the run has called Child.Wait. An older run may lack the count.
@@ -250,7 +252,7 @@ type Signal struct {
 	// signals before it, but in an older run they may still have it. Without this field, such a signal would restart a cancelled run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
 	Backdated   bool `json:"backdated,omitempty"` // an operator has set At
-	Excused     bool `json:"excused,omitempty"`   // its name is unexpected, but SupplySignal has ended its hold
+	Excused     bool `json:"excused,omitempty"`   // it holds no wait even if unexpected; set by SupplySignal and Redo
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.
