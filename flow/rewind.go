@@ -136,7 +136,8 @@ func isWaitName(name string) bool {
 // not do as the order, because a supplied signal goes before older ones. It leaves out the signal of w.from. A signal without a send time
 // stays without one, because the time of its checkpoint could make it late.
 func (w *rewind) signalsAfterDrop() (signals []signal) {
-	for _, cp := range w.dropped {
+	bySeq := func(a, b *checkpoint) int { return cmp.Or(cmp.Compare(a.Seq, b.Seq), cmp.Compare(a.Signal, b.Signal)) }
+	for _, cp := range slices.SortedFunc(slices.Values(w.dropped), bySeq) { // w.dropped is in the order of the engines' clocks
 		if cp.Kind == runlog.KindSignal && cp != w.from {
 			signals = append(signals, signal{Number: cp.Signal, Name: runformat.ParseCall(cp.Name).Name, Payload: cp.Data, At: cp.SentAt})
 		}
