@@ -38,7 +38,7 @@ var actionsByLevel = map[monitor.Level][]string{
 	},
 	monitor.Administer: {
 		"discard", "repair", "discard deliveries", "terminate run", "rewind run", "resolve step", "discard signals",
-		"override quota", "remove override", "cancel previewed runs", "resume previewed runs",
+		"override quota", "remove override", "cancel previewed runs", "resume previewed runs", "redo previewed runs",
 	},
 }
 

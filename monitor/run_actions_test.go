@@ -111,7 +111,7 @@ func TestRejectedRunActionsChangeNothing(t *testing.T) {
 		{url.Values{"entry": {"nobody"}}, 404, "not found"},
 		{url.Values{"entry": {"done"}}, 409, "Run has finished"},
 		{url.Values{"entry": {"done"}, "do": {"cancel run"}}, 409, "Run has finished"},
-		{url.Values{"entry": {"done"}, "do": {"resume run"}}, 409, "ended with a failed step"},
+		{url.Values{"entry": {"done"}, "do": {"resume run"}}, 409, "only a FAILED run can be resumed"},
 	} {
 		form := maps.Clone(valid)
 		maps.Copy(form, c.changes)
