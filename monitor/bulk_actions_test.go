@@ -134,14 +134,15 @@ func TestBulkResume(t *testing.T) {
 	}
 	start("retrying", "failed", "rerun", "done")
 	runs.Start(t, "parent", nil, func(c *flow.Context, _ any) (any, error) { return flow.RunChild(c, w, "child", "child") })
-	runs.Start(t, "no step", nil, func(*flow.Context, any) (any, error) { return nil, down })
+	runs.Start(t, "terminated", nil, waitForGo)
+	require.NoError(t, runs.Engine.Terminate(t.Context(), "terminated", "by hand"))
 	runs.Start(t, "waiting", nil, waitForGo)
 	pages := monitor.New(runs.Engine.Store(), allActions)
 	address := addressOfLink(t, monitortest.Get(t, pages, resumePreviewURL).Body, "Include children")
 	form := previewForm(t, pages, address, "Resume 6 runs")
 	start("rerun")
 	clear(causes)
-	require.Regexp(t, "(?s)3 runs were resumed.*1 run could not be resumed.*1 run had been deleted.*1 child was continuing.*no step",
+	require.Regexp(t, "(?s)3 runs were resumed.*1 run could not be resumed.*1 run had been deleted.*1 child was continuing.*terminated",
 		submitPreview(t, pages, address, form))
 	runs.Drain(t)
 	for id, status := range map[string]string{"retrying": "DONE", "failed": "DONE", "parent": "DONE", "rerun": "FAILED"} {
@@ -183,7 +184,8 @@ func TestRejectedBulkActionsChangeNothing(t *testing.T) {
 			require.NotContains(t, visibleText(t, restricted, runListURL), "matching runs")
 		}
 		requireErrorPage(t, postFromSite(t, pages, address, form, "cross-site"), http.StatusForbidden, "another site")
-		requireErrorPage(t, post(t, monitor.New(runs.Store, allActions), address, form), http.StatusNotFound, "No runs")
+		requireErrorPage(t, post(t, monitor.New(runs.Store, allActions), address, form), http.StatusBadRequest, "“preview” does not apply")
+		requireErrorPage(t, post(t, monitor.New(runs.Store, allActions), runListURL, form), http.StatusNotFound, "No runs")
 		valid := form.Get("entry")
 		for _, form["entry"] = range [][]string{nil, {valid, "r"}, {valid, valid}} {
 			requireErrorPage(t, post(t, pages, address, form), http.StatusBadRequest, "entry")
