@@ -32,11 +32,13 @@ var (
 // actionsByLevel has the actions that each level adds.
 var actionsByLevel = map[monitor.Level][]string{
 	monitor.Operate: {
+		"pause workflow", "resume workflow", "pause handler", "resume handler",
 		"requeue", "give up", "retry", "interrupt", "pause", "resume",
 		"requeue deliveries", "give up a delivery", "retry deliveries", "interrupt deliveries",
 		"signal run", "cancel run", "resume run", "resume runs", "retry run", "restart schedule",
 	},
 	monitor.Administer: {
+		"supply signal", "accept differences", "accept cause",
 		"discard", "repair", "discard deliveries", "terminate run", "rewind run", "resolve step", "discard signals",
 		"override quota", "remove override", "cancel previewed runs", "resume previewed runs", "redo previewed runs",
 	},

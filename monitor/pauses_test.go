@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
 	"github.com/execstore/mongostore/tests/monitortest"
@@ -30,7 +31,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	require.Contains(t, post(t, pages, pausesURL, pause).Header.Get("Location"), "done=pause+began")
 	runs.Clock.Advance(5 * time.Minute)
 	require.Contains(t, post(t, pages, pausesURL, pause).Header.Get("Location"), "done=pause+exists")
-	requireText(t, readOnly, "/", "Some work is paused", "The workflow “order” has been paused for 5 min", "<b>carrier</b> is down")
+	requireText(t, readOnly, "/", "The workflow “order” has been paused for 5 min", "<b>carrier</b> is down")
 	requireText(t, readOnly, "/?page=execution&id=order-1042", "The workflow is paused")
 	require.NotContains(t, monitortest.Get(t, readOnly, pausesURL).Body, `method="post"`)
 
@@ -38,6 +39,16 @@ func TestPauseAWorkflow(t *testing.T) {
 	require.Contains(t, post(t, pages, pausesURL, resume).Header.Get("Location"), "done=pause+ended")
 	require.Contains(t, post(t, pages, pausesURL, resume).Header.Get("Location"), "done=no+pause")
 	require.NotContains(t, visibleText(t, readOnly, "/"), "has been paused")
+}
+
+func TestHeadlineSaysThatWorkIsPaused(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
+	runs := monitortest.NewRuns(t, nil)
+	runs.Start(t, "ship", nil, func(*flow.Context, any) (any, error) { return "shipped", nil })
+	_, err := runs.Engine.PauseWorkflow(t.Context(), "ship", "")
+	require.NoError(t, err)
+	requireText(t, monitor.New(runs.Engine.Store(), viewOnly), "/", "Some work is paused")
 }
 
 func TestFirstPageShowsAPausedHandler(t *testing.T) {

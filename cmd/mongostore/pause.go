@@ -63,7 +63,7 @@ var resumeCmd = subcommand{
 	pausesKinds:  true,
 	summary:      "end a pause, or continue workflow runs",
 	help: `  With -flow, it also retries a run that is failing, blocked or dead-lettered,
-  or ended with a failed step or child and no open action.
+  or that has failed without undoing any work.
   IDs that only runs have imply -flow.
 `,
 }

@@ -50,5 +50,5 @@ func TestCommandsShowActionsAndAFailingUndo(t *testing.T) {
 	s.drain(t)
 	shown = s.requireRun(t, "show -flow trip", exitOK, "FAILED", "undone actions: flight, hotel, car\n")
 	require.NotRegexp(t, "undoing|mongostore resume", shown.out)
-	s.requireRun(t, "resume -flow -yes trip", exitProblemFound, "unless it had open actions")
+	s.requireRun(t, "resume -flow -yes trip", exitProblemFound, "may have undone work", "help redo")
 }

@@ -27,7 +27,7 @@ func TestPauseAWorkflowInABrowser(t *testing.T) {
 	requireFitsAllScreens(t, b, "pauses")
 
 	b.Open(server.URL)
-	require.Regexp(t, "(?s)Some work is paused.*“order” has been paused for.*carrier is down", text())
+	require.Regexp(t, "(?s)“order” has been paused for.*carrier is down", text())
 	b.Click(`.notes a[href*="page=pauses"]`)
 	b.Click(`button[value="resume workflow"]`)
 	require.Regexp(t, "(?s)The pause has ended.*No workflow is paused", text())
