@@ -88,8 +88,8 @@ func TestRedoRejectsAnUnclearSelection(t *testing.T) {
 	s := &fixture{dbVariable: "unused"}
 	for line, want := range map[string]string{
 		"redo": "-since", "redo -definition order": "-since", "redo order-1 -cause x": "not both", "redo -since soon": "-since must",
-		"redo -since 1h -older 2h": "-older must", "redo -since 1h -older x": "-older must", "redo -since 1h -cause-id x": "-cause-id must",
-		"redo -since 2999-01-01": "-since must not be in the future",
+		"redo -since 1h -older 2020-01-01": "-older must", "redo -since 1h -older 30m": "requires -older TIME",
+		"redo -since 1h -cause-id x": "-cause-id must", "redo -since 2999-01-01": "-since must not be in the future",
 	} {
 		s.requireRun(t, line+" -yes", exitUsage, want)
 	}

@@ -113,7 +113,7 @@ func watchCommand(flags *flag.FlagSet) commandFunc {
 }
 
 // countsWithoutColumn lists the counts that watch leaves out of its table, so that a line fits into 80 columns.
-var countsWithoutColumn = []string{"completed", "long_running", "failing", "blocked", "stopped_schedules"}
+var countsWithoutColumn = []string{"completed", "handler_paused", "long_running", "failing", "blocked", "stopped_schedules"}
 
 // printStatsLine prints one line of counts, and repeats the header every 20 lines.
 func (a *app) printStatsLine(s storeStats, lineIndex int) error {
