@@ -240,7 +240,7 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	}
 	if r.TimedOut && o.status == runformat.Cancelled {
 		code, text := decodeFailure(o.message)
-		o.message = encodeFailure(code, "timed out: "+text)
+		o.message = encodeFailure(code, runformat.TimedOutPrefix+text)
 	} else if r.TimedOut && !o.sawCancel && !hasChildren { // the timeout cancelled nothing; clear it so that Resume can continue the run
 		r.Cancel = false
 		r.TimedOut = false

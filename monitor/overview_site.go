@@ -9,10 +9,11 @@ import (
 
 // siteOverviewPage is the first page of a site with several parts.
 type siteOverviewPage struct {
-	Headline string
-	Findings findingList
-	Parts    []partRow
-	Charts   *finishedCharts // nil if no queue's counts of finished runs could be read
+	Headline      string
+	Findings      findingList
+	Parts         []partRow
+	PausableParts []partLink
+	Charts        *finishedCharts // nil if no queue's counts of finished runs could be read
 }
 
 type partRow struct {
@@ -49,6 +50,9 @@ func (s *site) loadOverview(r *pageRequest) (loadedPage, error) {
 			data.Findings = append(data.Findings, f)
 		}
 		data.Parts = append(data.Parts, m.newPartRow(summary, problem == nil))
+		if m.runs != nil || m.outboxStore != nil {
+			data.PausableParts = append(data.PausableParts, partLink{Name: m.partName(), URL: m.scoped(pageURL("pauses"))})
+		}
 		retrying += summary.Failures.Retrying
 	}
 	data.Findings.addUnshownParts(r.ctx, "that store")

@@ -117,6 +117,6 @@ func changePause(
 var pauseNotices = map[string]notice{
 	"pause began":  {"The pause has begun. Calls in progress finish, and within about a second no further one begins.", true},
 	"pause exists": {"Nothing was changed. The pause had already begun.", false},
-	"pause ended":  {"The pause has ended, and the waiting work is due.", true},
+	"pause ended":  {"The pause has ended. Work that had failed before still waits for its next retry.", true},
 	"no pause":     {"Nothing was changed. The pause had already ended.", false},
 }

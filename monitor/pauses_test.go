@@ -57,6 +57,7 @@ func TestFirstPageShowsAPausedHandler(t *testing.T) {
 	site := monitortest.NewSite(t)
 	site.FillProblems(t)
 	pages := monitor.New(site.Store, monitor.Options{Authorize: monitortest.Operate, Outbox: site.Outbox, Engines: site.Engines()})
+	require.Contains(t, monitortest.Get(t, pages, "/").Body, "page=pauses")
 	handler := regexp.MustCompile(`<option value="([^"]+)"`).FindStringSubmatch(monitortest.Get(t, pages, pausesURL).Body)[1]
 
 	post(t, pages, pausesURL, url.Values{"do": {"pause handler"}, "entry": {handler}, "reason": {"the mail server is down"}})

@@ -18,7 +18,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	mongotest.SkipIfShort(t, "needs a database of its own")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "first")
-	s.useOutboxToo(t)
+	s.useAnotherStore(t)
 
 	s.requireRun(t, "pause -definition oder", exitNotFound, "workflow oder not found", "the known workflows are: order")
 	s.requireRun(t, "pause -definition order", exitDryRun, "would begin no further step", "resume", "-definition order -yes")

@@ -88,7 +88,7 @@ func TestQueueIsSelectedOrSuggested(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newFlowFixture(t, mongostore.Config{}, "slow")
 	s.start(t, "r")
-	s.useOutboxToo(t)
+	s.useAnotherStore(t)
 	for _, line := range []string{"show r", "show -flow r", "cancel r"} {
 		s.requireRun(t, line, exitNotFound, "does not exist: use -queue slow for the workflow run")
 	}
@@ -194,7 +194,7 @@ func TestEmptyResultNamesTheCommandForAQueue(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")
 	s := newQueueWithRuns(t, "retry", "-a b")
-	s.useOutboxToo(t)
+	s.useAnotherStore(t)
 	requireHints := func(codeOfListings int) {
 		for line, code := range map[string]int{
 			"list -begins '-a ' -status WAITING -status DONE -ids": codeOfListings, "-json stuck -limit 1": codeOfListings,

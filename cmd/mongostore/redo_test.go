@@ -62,6 +62,22 @@ func TestRedoPreviewsAndRedoesASelection(t *testing.T) {
 	require.Equal(t, []int64{4, 2}, []int64{deploy.Charges.Load(), deploy.Refunds.Load()})
 }
 
+func TestRedoSelectsRunsThatHaveTimedOutButNotCancelledOnes(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "sends many commands")
+	s, _ := newBadDeploy(t)
+	wait := func(c *flow.Context) error { return flow.Sleep(c, "long", 24*time.Hour) }
+	s.startWorkflow(t, "late", wait, flow.StartOptions{Timeout: time.Minute})
+	s.startWorkflow(t, "unwanted", wait)
+	require.NoError(t, s.engine.Cancel(t.Context(), "unwanted"))
+	s.clock.Advance(time.Minute)
+	s.drain(t)
+
+	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["failures note"], "timed out")
+	s.requireRun(t, "redo -since 1h -yes"+s.untilNow(), exitOK, "redo: 1 of 1 run")
+	require.Equal(t, "RUNNING", s.describe(t, "late").Summary.Status)
+}
+
 func TestRedoByIDReportsRefusals(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "sends many commands")

@@ -105,7 +105,7 @@ func (p periodRow) summary(namesWorkflow bool) string {
 func (d *runDetails) printEndedPeriods(a *app) {
 	const maxRows = 20
 	if d.Restarts > 0 {
-		a.printf("\nrestarted %s by ContinueAsNew or Rerun; the earlier steps are not shown\n", pluralize(d.Restarts, "time", "times"))
+		a.printf("\nrestarted %s by ContinueAsNew, Rerun or Redo; the earlier steps are not shown\n", pluralize(d.Restarts, "time", "times"))
 	}
 	if d.RewoundTo != "" {
 		a.printf("\nrewound to %s at %s; the dropped steps are not shown\n", shellQuoteID(d.RewoundTo), formatTime(d.RewoundAt))

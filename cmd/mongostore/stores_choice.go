@@ -70,6 +70,7 @@ func (a *app) connectAndFindOnlyStore(ctx context.Context) (*foundStore, error) 
 }
 
 // findOnlyStore returns the only store that exists, or else the only one that is in use. It returns nil if there are several.
+// An outbox does not count beside a queue, just as it does not beside the execution store.
 func (a *app) findOnlyStore(ctx context.Context) (only *foundStore, _ error) {
 	stores, err := a.findStores(ctx)
 	switch {
@@ -81,6 +82,9 @@ func (a *app) findOnlyStore(ctx context.Context) (only *foundStore, _ error) {
 		return nil, nil
 	}
 	for _, s := range stores {
+		if only != nil && only.kind == queueKind && s.kind == outboxKind {
+			continue
+		}
 		switch isInUse, err := a.isInUse(ctx, s); {
 		case err != nil:
 			return nil, err

@@ -28,7 +28,14 @@ func newOnlyRunsFixture(t *testing.T, queue string) (*flowFixture, *mongostore.S
 	return s, store
 }
 
-// useOutboxToo keeps commands from assuming the fixture's only other store.
+// useAnotherStore keeps commands from assuming the fixture's queue.
+func (s *fixture) useAnotherStore(t *testing.T) {
+	t.Helper()
+	require.NoError(t, s.db.CreateCollection(t.Context(), "zz_bell"))
+	_, err := s.db.Collection("zz_executions").InsertOne(t.Context(), bson.M{"_id": "x"})
+	require.NoError(t, err)
+}
+
 func (s *fixture) useOutboxToo(t *testing.T) {
 	t.Helper()
 	require.NoError(t, s.db.CreateCollection(t.Context(), "outbox_deliveries"))
@@ -42,6 +49,7 @@ func TestCommandsUseTheOnlyQueueInUse(t *testing.T) {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()
 			s, _ := newOnlyRunsFixture(t, queue)
+			s.useOutboxToo(t)
 			require.Empty(t, s.requireRun(t, "show ok", exitOK, "signal approval").err)
 			require.Equal(t, "fail\nok\n", s.requireRun(t, "list -ids", exitOK).out)
 			s.requireRun(t, "show ok -period 1", exitOK, "step charge")

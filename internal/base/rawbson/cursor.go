@@ -2,8 +2,8 @@ package rawbson
 
 import (
 	"context"
-	"math"
 	"iter"
+	"math"
 	"slices"
 	"time"
 

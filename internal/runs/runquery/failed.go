@@ -19,7 +19,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// FailedSelection selects FAILED runs, other than schedules and damaged runs. Zero fields do not filter.
+// FailedSelection selects runs that are FAILED or have timed out, other than schedules and damaged runs. Zero fields do not filter.
 type FailedSelection struct {
 	Workflow     string
 	From, Before time.Time              // the run failed in [From, Before)
@@ -30,7 +30,8 @@ type FailedSelection struct {
 
 // Matches reports whether s selects r.
 func (s FailedSelection) Matches(r Row) bool {
-	return r.Err == nil && r.Status == runformat.Failed && !r.IsSchedule() && (s.Workflow == "" || r.DefinitionID == s.Workflow) &&
+	hasFailed := r.Status == runformat.Failed || r.Status == runformat.Cancelled && strings.Contains(r.Outcome, runformat.TimedOutPrefix)
+	return r.Err == nil && hasFailed && !r.IsSchedule() && (s.Workflow == "" || r.DefinitionID == s.Workflow) &&
 		!r.FinishedAt.Before(s.From) && (s.Before.IsZero() || r.FinishedAt.Before(s.Before)) &&
 		(s.HasCause == nil || s.HasCause(r.Outcome)) && (s.CauseID == "" || causeIDOf(causes.Group(headline(r.Outcome))) == s.CauseID)
 }
@@ -64,8 +65,8 @@ const (
 	newestFirst timeOrder = -1
 )
 
-// readFailed returns the next n FAILED runs of s's period after a position. The caller must still check them with s.Matches. If the query
-// had the other conditions, the server could examine any number of runs to find n.
+// readFailed returns the next n FAILED or CANCELLED runs of s's period after a position. The caller must still check them with s.Matches.
+// If the query had the other conditions, the server could examine any number of runs to find n.
 func (q *Queue) readFailed(ctx context.Context, s FailedSelection, order timeOrder, after listPosition, n int) ([]candidateRun, error) {
 	from := math.Inf(-1)
 	before := math.Inf(1)
@@ -86,10 +87,11 @@ func (q *Queue) readFailed(ctx context.Context, s FailedSelection, order timeOrd
 		sameTime := bson.D{{Key: "finished_at", Value: after.sortTime}, {Key: "_id", Value: rawbson.Op(beyond, after.runID)}}
 		filters = []bson.D{sameTime, rawbson.Op("finished_at", rest)}
 	}
+	statuses := bson.E{Key: "status", Value: rawbson.Op("$in", indexes.FailedRuns.OnlyValues)}
 	var found []candidateRun
 	for _, filter := range filters {
 		docs, err := q.findRuns(ctx, document.Query{
-			Filter: append(filter, bson.E{Key: "status", Value: runformat.Failed}), Fields: rowProjection, Hint: indexes.FailedRuns.Keys,
+			Filter: append(filter, statuses), Fields: rowProjection, Hint: indexes.FailedRuns.Keys,
 			Sort: bson.D{{Key: "finished_at", Value: int(order)}, {Key: "_id", Value: int(order)}}, Limit: n - len(found),
 		})
 		if errors.Is(err, errIndexMissing) {

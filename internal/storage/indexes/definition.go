@@ -68,9 +68,9 @@ func (want Spec) hasPartialFilter(filter bson.Raw) bool {
 		return want.hasPartialFilter(clause)
 	}
 	condition, _ := lookupSoleField(filter, want.PartialField).DocumentOK()
-	if want.OnlyValue != "" {
-		return rawbson.String(lookupSoleField(condition, "$eq")) == want.OnlyValue ||
-			rawbson.String(lookupSoleField(filter, want.PartialField)) == want.OnlyValue
+	if want.OnlyValues != nil {
+		isEqual := func(have bson.RawValue, want string) bool { return rawbson.String(have) == want }
+		return slices.EqualFunc(rawbson.ArrayValues(lookupSoleField(condition, "$in")), want.OnlyValues, isEqual)
 	}
 	if want.OnlyStrings {
 		return rawbson.String(lookupSoleField(condition, "$type")) == "string"

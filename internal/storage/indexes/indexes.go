@@ -30,8 +30,8 @@ type Spec struct {
 	PartialField string
 	// OnlyStrings restricts the index further, to documents in which PartialField is a string.
 	OnlyStrings bool
-	// OnlyValue, if set, restricts the index further, to documents in which PartialField is this string.
-	OnlyValue string
+	// OnlyValues, if set, restricts the index further, to documents in which PartialField is one of these sorted strings.
+	OnlyValues []string
 	// Replaces optionally names the sparse index that older databases have instead. Create drops it.
 	Replaces string
 }
@@ -211,8 +211,8 @@ func (want Spec) PartialFilter() bson.Raw {
 	if want.PartialField == "" {
 		return nil
 	}
-	if want.OnlyValue != "" {
-		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$eq", want.OnlyValue)))
+	if want.OnlyValues != nil {
+		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$in", want.OnlyValues)))
 	}
 	if want.OnlyStrings {
 		return rawbson.MustMarshal(rawbson.Op(want.PartialField, rawbson.Op("$type", "string")))

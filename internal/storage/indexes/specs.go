@@ -54,11 +54,11 @@ var (
 	RunsByStart = Spec{Name: "run_started", Keys: Ascending("definition_id", "status", "run.kind", "run.started_at", "_id")}
 	RunsByLabel = Spec{Name: "run_labels", Keys: Ascending("labels", "run.started_at", "_id"), PartialField: "labels"}
 	FailingRuns = Spec{Name: "run_failing", Keys: Ascending("run.failing.stuck_at", "_id"), PartialField: "run.failing.stuck_at"}
-	// FailedRuns finds the FAILED runs of a period without examining the runs that succeeded. Its keys descend, so that a hint cannot
-	// confuse it with the index of all finished executions.
+	// FailedRuns finds the runs that failed or timed out in a period, without examining those that succeeded. Its keys descend, so that a
+	// hint cannot confuse it with the index of all finished executions.
 	FailedRuns = Spec{
 		Name: "run_failed", Keys: bson.D{{Key: "finished_at", Value: int32(-1)}, {Key: "_id", Value: int32(-1)}},
-		PartialField: "status", OnlyValue: "FAILED",
+		PartialField: "status", OnlyValues: []string{"CANCELLED", "FAILED"},
 	}
 	RunLists = []Spec{RunsByStart, RunsByLabel, FailingRuns, FailedRuns}
 )

@@ -43,3 +43,6 @@ func (s *State) ExplainCancellation(status string) string {
 	}
 	return fmt.Sprintf("%q has received the cancellation, which is not delivered twice", receipt.Call)
 }
+
+// TimedOutPrefix precedes the error of a run that its timeout has cancelled, after any code.
+const TimedOutPrefix = "timed out: "
