@@ -3,7 +3,6 @@ package monitor_test
 import (
 	"net/http"
 	"net/url"
-	"regexp"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
@@ -55,10 +55,11 @@ func TestFirstPageShowsAPausedHandler(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "a variant")
 	site := monitortest.NewSite(t)
-	site.FillProblems(t)
+	const handler = "mailer"
+	site.Publish(t, outbox.Message{ID: "e-1", Type: "order.paid", Handlers: []string{handler}})
 	pages := monitor.New(site.Store, monitor.Options{Authorize: monitortest.Operate, Outbox: site.Outbox, Engines: site.Engines()})
 	require.Contains(t, monitortest.Get(t, pages, "/").Body, "page=pauses")
-	handler := regexp.MustCompile(`<option value="([^"]+)"`).FindStringSubmatch(monitortest.Get(t, pages, pausesURL).Body)[1]
+	require.Contains(t, monitortest.Get(t, pages, pausesURL).Body, `<option value="mailer">`)
 
 	post(t, pages, pausesURL, url.Values{"do": {"pause handler"}, "entry": {handler}, "reason": {"the mail server is down"}})
 	requireText(t, pages, "/", "The handler “"+handler+"” has been paused for", "the mail server is down")

@@ -91,13 +91,12 @@ func TestDeadLettersWithLongIDsFitTheirForm(t *testing.T) {
 		for _, e := range pending {
 			require.NoError(t, s.Store.Bury(t.Context(), e, errors.New("no")))
 		}
-		for requeued := 0; requeued < letters; {
+		for s.CountDeadLetters(t) > 0 {
 			var shown []string
 			for _, rest := range strings.Split(monitortest.Get(t, pages, address).Body, `name="shown" value="`)[1:] {
 				shown = append(shown, rest[:strings.IndexByte(rest, '"')])
 			}
 			require.Equal(t, http.StatusSeeOther, post(t, pages, address, url.Values{"do": {"requeue"}, "entry": shown, "shown": shown}).Code)
-			requeued += len(shown)
 		}
 	}
 }

@@ -23,15 +23,18 @@ func TestPauseAWorkflow(t *testing.T) {
 	s.requireRun(t, "pause -definition oder", exitNotFound, "workflow oder not found", "the known workflows are: order")
 	s.requireRun(t, "pause -definition order", exitDryRun, "would begin no further step", "resume", "-definition order -yes")
 	s.requireRun(t, "pause -definition order -reason outage"+unprintable+" -yes", exitOK, "pause: 1 of 1 workflow")
-	s.clock.Advance(20 * time.Minute)
+	changePause := func(field string, value any) {
+		_, err := s.coll("flow_counters").UpdateByID(t.Context(), "pauses", bson.M{"$set": bson.M{"workflows.0." + field: value}})
+		require.NoError(t, err)
+	}
+	changePause("since", float64(s.now().Add(-20*time.Minute).Unix()))
 	s.requireRun(t, "pause -definition order -yes", exitOK, "has been paused for 20m", "pause: 0 of 0")
 	s.requireRun(t, "show first", exitOK, "workflow order has been paused for 20m")
 	note := s.doctorReport(t, "-flow", exitOK)["pauses note"]
 	require.Regexp(t, "workflow order has been paused for 20m; the reason is: outage.*`mongostore resume .*-definition order -yes`", note)
 	require.NotContains(t, note, "\x1b")
 
-	_, err := s.coll("flow_counters").UpdateByID(t.Context(), "pauses", bson.M{"$set": bson.M{"workflows.0.ending": true}})
-	require.NoError(t, err)
+	changePause("ending", true)
 	require.Contains(t, s.doctorReport(t, "-flow", exitProblemFound)["pauses bad"], "only partly resumed")
 	s.requireRun(t, "resume -definition order -yes", exitOK, "resume: 1 of 1 workflow")
 	s.requireRun(t, "resume -definition order -yes", exitOK, "workflow order is not paused")

@@ -161,13 +161,16 @@ func (s *limitsFixture) applyRemedy(t *testing.T, remedy string) (code int, outp
 		return ""
 	}
 	entry := "r"
+	address := "/"
 	if action == "resume previewed runs" {
+		address = "/?page=executions"
 		if entry = find("executions&preview=resume", `name="entry" value="([^"]*)"`); entry == "" {
 			return exitOK, "the preview has no run"
 		}
 	}
 	form := url.Values{"do": {action}, "entry": {entry}, "confirmed": {"yes"}}
-	r, w := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", strings.NewReader(form.Encode())), httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, address, strings.NewReader(form.Encode()))
+	w := httptest.NewRecorder()
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	pages.ServeHTTP(w, r)
 	require.Contains(t, []int{http.StatusOK, http.StatusSeeOther, http.StatusConflict}, w.Code)

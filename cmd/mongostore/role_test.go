@@ -79,7 +79,7 @@ func testDoctorListsSkippedChecks(t *testing.T, s *roleFixture) {
 		}
 	}
 	user := s.userOf(t, s.role.Executions)
-	user.requireRun(t, "doctor", exitOK, "note  outbox-setup, outbox-work: check skipped")
+	user.requireRun(t, "doctor", exitOK, "note  outbox-setup, outbox-work, outbox-pauses: check skipped")
 	user.requireRun(t, "doctor -json", exitOK, `"skipped":true`)
 }
 
