@@ -128,13 +128,15 @@ var pauseMethodTests = tests{
 		b.append(t, msg("e", "", handlers...))
 		countChanges := func(change func(ctx context.Context, handler string) (bool, error)) int64 {
 			var changes atomic.Int64
-			mongotest.Concurrently(8, func(i int) {
-				changed, err := change(t.Context(), handlers[i%2])
-				assert.NoError(t, err)
+			errs := make([]error, 8)
+			mongotest.Concurrently(len(errs), func(i int) {
+				var changed bool
+				changed, errs[i] = change(t.Context(), handlers[i%2])
 				if changed {
 					changes.Add(1)
 				}
 			})
+			require.NoError(t, errors.Join(errs...))
 			return changes.Load()
 		}
 		pause := func(ctx context.Context, handler string) (bool, error) { return b.store.PauseHandler(ctx, handler, "") }

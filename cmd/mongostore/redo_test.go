@@ -122,7 +122,8 @@ func TestRedoSkipsARunThatHasFailedAgainSinceThePreview(t *testing.T) {
 			s.drain(t)
 		}
 	}
-	s.requireRun(t, "redo -since 1h -yes"+s.untilNow(), exitProblemFound, "redo: 1 of 2 runs", `skipped: run "order-1"`, "1 run was not redone")
+	s.requireRun(t, "redo -since 1h -yes"+s.untilNow(), exitProblemFound,
+		"redo: 1 of 2 runs", `skipped: run "order-1"`, "1 run was not redone")
 	s.drain(t)
 	require.EqualValues(t, 4, deploy.Charges.Load())
 }
