@@ -181,7 +181,7 @@ func TestRedoRefusesARunThatWasCancelledAfterItsTimeout(t *testing.T) {
 
 func TestRedoReadsASuppliedSignalAheadOfALateOne(t *testing.T) {
 	redoTest(t, func(t *testing.T, s *redoSaga) {
-		s.beginHeld(awaitAs[int](s.rewindSaga, "shipped"), s.bug)
+		s.beginHeld(s.bug)
 		s.sendJSON("shipped", "8")
 		s.drain(s.e)
 		require.NoError(t, s.supply(1, ""))

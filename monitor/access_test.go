@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -17,6 +18,7 @@ import (
 	"github.com/execstore/mongostore/flow"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/monitor"
+	"github.com/execstore/mongostore/outbox"
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
@@ -154,6 +156,7 @@ func TestActionAboveTheLevelReadsNothing(t *testing.T) {
 // fillForEveryButton returns the addresses that, together with everyRoute, offer every action.
 func fillForEveryButton(t *testing.T, s *monitortest.Site) []string {
 	t.Helper()
+	unblocking := fillForUnblocking(t, s)
 	s.FillProblems(t)
 	s.Orders.FillWrongTax(t, "mail")
 	s.Orders.FillDispute(t, "disputed", "tax")
@@ -169,7 +172,23 @@ func fillForEveryButton(t *testing.T, s *monitortest.Site) []string {
 	for _, id := range []string{"sub/7", "disputed", "waiting", "chat-1", "schedule nightly"} {
 		addresses = append(addresses, runURL(id)+"&queue=-")
 	}
-	return addresses
+	return append(addresses, unblocking...)
+}
+
+// fillForUnblocking stores a held wait, a run that a rollback has blocked, and two pauses. It returns the pages with their buttons.
+func fillForUnblocking(t *testing.T, s *monitortest.Site) []string {
+	t.Helper()
+	s.Imports.Start(t, "held", nil, func(c *flow.Context, _ any) (any, error) { return flow.WaitForSignal[any](c, "go", time.Second) })
+	sendSignals(t, s.Imports, "held", "typo")
+	s.Imports.Clock.Advance(time.Second)
+	s.Imports.FillRollback(t, "rolled-back")
+	_, err := s.Imports.Engine.PauseWorkflow(t.Context(), "order", "")
+	require.NoError(t, err)
+	s.Publish(t, outbox.Message{ID: "fax-1", Type: "fax.requested", Handlers: []string{"fax"}})
+	_, err = s.Outbox.PauseHandler(t.Context(), "fax", "")
+	require.NoError(t, err)
+	const queue = "&queue=imports"
+	return []string{pausesURL, pausesURL + queue, "/?page=stuck" + queue, runURL("held") + queue, runURL("rolled-back") + queue}
 }
 
 var actionFieldPattern = regexp.MustCompile(`name="(?:do|all)" value="([^"]*)"`)

@@ -29,7 +29,7 @@ func TestPauseAWorkflow(t *testing.T) {
 	}
 	changePause("since", float64(s.now().Add(-20*time.Minute).Unix()))
 	s.requireRun(t, "pause -definition order -yes", exitOK, "has been paused for 20m", "pause: 0 of 0")
-	s.requireRun(t, "show first", exitOK, "workflow order has been paused for 20m")
+	s.requireRun(t, "show -flow first", exitOK, "workflow order has been paused for 20m")
 	note := s.doctorReport(t, "-flow", exitOK)["pauses note"]
 	require.Regexp(t, "workflow order has been paused for 20m; the reason is: outage.*`mongostore resume .*-definition order -yes`", note)
 	require.NotContains(t, note, "\x1b")

@@ -73,7 +73,7 @@ func TestRedoSelectsRunsThatHaveTimedOutButNotCancelledOnes(t *testing.T) {
 	s.clock.Advance(time.Minute)
 	s.drain(t)
 
-	require.Contains(t, s.doctorReport(t, "-flow", exitOK)["failures note"], "timed out")
+	s.requireRun(t, "redo -since 1h", exitDryRun, "timed out")
 	s.requireRun(t, "redo -since 1h -yes"+s.untilNow(), exitOK, "redo: 1 of 1 run")
 	require.Equal(t, "RUNNING", s.describe(t, "late").Summary.Status)
 }
