@@ -46,6 +46,8 @@ var CommandLines = []string{
 	"purge -json -older 30d", "purge -json -yes -older 30d", "purge -json -yes -outbox -older 12h", "purge -json -yes -outbox -dead -older 12h",
 	"show -json run", "show -json -flow run", "show -json -queue other run", "list -json -flow", "stats -json -flow", "stuck -json -flow",
 	"signal -json run go", "signal -json -yes -key k run go true", "signal -json -yes run go nonsense", "resume -json -yes run",
+	"signal -json -timely run go", "pause -json -definition missing -reason outage", "pause -json -handler stuck",
+	"resume -json -definition missing", "resume -json -handler stuck",
 	"cancel -json -yes missing", "cancel -json -yes run", "terminate -json -yes -reason manual run", "cancel -json -yes run",
 	"version -json", "list -ids", "stuck -ids", "dead -ids", "stats -json -running -limit 1", "stats -running -ids", "list -json -finished",
 	"pause -json -yes due", "list -json -paused", "resume -json -yes due", "interrupt -json -yes leased", "retry -json -cause 503", "retry -json -yes -all",
