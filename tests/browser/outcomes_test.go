@@ -64,8 +64,8 @@ func TestDeliveredEventShowsItsEndAndNoCurrentError(t *testing.T) {
 	ended := s.Clock.Now().UTC().Format(time.TimeOnly)
 	require.NoError(t, s.Outbox.Complete(t.Context(), claim()))
 	s.Clock.Advance(time.Hour)
-	for _, page := range []string{"deliveries", "delivery"} {
-		b.Open(server + "/?id=mail:evt-1&page=" + page)
+	for _, page := range []string{"deliveries", "delivery&id=mail:evt-1"} {
+		b.Open(server + "/?page=" + page)
 		assert.Contains(t, b.Eval(mainText), ended, page)
 		assert.Contains(t, b.Eval(mainText), "mailbox is full", page)
 		assert.Empty(t, b.Eval(redText), page)

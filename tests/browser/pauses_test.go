@@ -21,7 +21,7 @@ func TestPauseAWorkflowInABrowser(t *testing.T) {
 
 	b.Open(server.URL)
 	b.Click(`a[href*="page=pauses"]`)
-	b.Eval(`document.querySelector('select').value = 'order'; document.querySelector('[name=reason]').value = 'carrier is down'`)
+	b.Eval(`document.querySelector('select').value = 'order', document.querySelector('[name=reason]').value = 'carrier is down'`)
 	b.Click(`button[value="pause workflow"]`)
 	require.Contains(t, text(), "The pause has begun")
 	requireFitsAllScreens(t, b, "pauses")
