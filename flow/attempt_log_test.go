@@ -264,6 +264,7 @@ func TestFailingNamesTheBranchThatHasFailedLongest(t *testing.T) {
 }
 
 func TestDescribeKeepsTheLatestFailedAttempts(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, began := f.engine(flow.Options{}), f.clock.Now()
 		var attempts atomic.Int64

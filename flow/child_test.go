@@ -45,6 +45,7 @@ func registerWaitingChild(e *flow.Engine) *flow.Workflow[int, int] {
 }
 
 func TestChildThatDoesNotEndDoneIsAStepError(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e := f.engine(flow.Options{})
 		parent := registerParentOf(e, registerWaitingChild(e))

@@ -431,6 +431,7 @@ func countLimitDocuments(f *fixture, filter bson.M) int {
 }
 
 func TestSplitLimitFreesASlotAtOnceOrByItsSweep(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := splitAtAnySize(f, f.engine(concurrencyOf(1)))

@@ -936,6 +936,7 @@ func TestLimitQuotasDoNotAlternateDuringADeploy(t *testing.T) {
 }
 
 func TestLimitOverridesOutlastADeploy(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		operator := f.engine(concurrencyOf(1)) // the limit is not stored yet
 		setConcurrency(f, operator, 2)

@@ -104,6 +104,7 @@ func TestResolveStepKeepsTheFirstOutcome(t *testing.T) {
 }
 
 func TestResolveStepRejectsInvalidArguments(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	rewindTest(t, func(t *testing.T, s *rewindSaga) {
 		s.loseReplies("b")
 		s.begin(inParallel(s.request("b"), awaitParcel, sleepFor("nap", time.Hour)), s.step("later"))

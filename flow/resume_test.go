@@ -213,6 +213,7 @@ func TestResumeRefusesRunThatWasTerminatedAfterResume(t *testing.T) {
 }
 
 func TestResumeDuringAnAttemptEndsOnlyOneBackoff(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withTransactions(t, func(t *testing.T, f *fixture) {
 		e, attempts := f.engineOn(f.client, mongostore.Config{}, flow.Options{}), 0
 		start(f, registerFunc(e, funcOfOneStep(func(ctx context.Context) (err error) {

@@ -446,6 +446,7 @@ func runUntilInput(f *fixture, runs *stepJournal, day int) {
 }
 
 func TestChangedScheduleSkipsItsEarlierTimes(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var runs stepJournal
 		f.clock.RunFor(t, untilDay(f, time.March, 20), engineWithSchedule(f, &runs, monthlyOn(1)))

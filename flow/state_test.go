@@ -239,6 +239,7 @@ func (r *askedRun) signalAndDrain(name string) {
 }
 
 func TestRepeatedKeyGetsTheFirstReply(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {
 		r.start(addForever)
 		r.send("a", 5)

@@ -328,6 +328,7 @@ func TestTerminatedRunStoresTheItemsOfItsRunningStep(t *testing.T) {
 }
 
 func TestDescribeReturnsTheLatestItems(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var texts []string
 		for i := range 120 {
@@ -498,6 +499,7 @@ func TestFormerLeaseHolderCannotEmitAfterTheNewOne(t *testing.T) {
 }
 
 func TestNewLeaseHolderContinuesAfterALateChunk(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		p := freezeAfterEmitting(f, []string{"a"}, func(ctx context.Context) error {
 			return errors.Join(emitAll(ctx, "late"), errors.New("down"))
@@ -679,6 +681,7 @@ func awaitWaitingReaders(f *fixture, e *flow.Engine, n int) {
 }
 
 func TestReconnectingReaderGetsTheLastAttemptOfAKilledWriter(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		texts := make([]string, 10_000)
 		for i := range texts {
@@ -894,6 +897,7 @@ func TestStreamReportsThatItsRunWasDeleted(t *testing.T) {
 }
 
 func TestDamagedChunkEndsOnlyItsOwnStream(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		e, reader := f.engine(flow.Options{}), f.engine(flow.Options{})
 		w := registerTwoParts(e)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestLimitQueuedRunIsWaitingWithoutAnEventOrTimer(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var begun stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -64,6 +65,7 @@ func TestLimitRunKeepsItsSlotWhileItSleepsAndContinuesAsNew(t *testing.T) {
 }
 
 func TestLimitStepFreesItsSlotDuringABackoff(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := f.engine(concurrencyOf(1))
@@ -160,6 +162,7 @@ func TestLimitBranchesTakeFreeSlotsAfterLongRunningSteps(t *testing.T) {
 }
 
 func TestLimitSlowSiblingKeepsNoSlotOfAFinishedStep(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		hasUsedSlot, otherRan := make(chan struct{}), make(chan struct{})
@@ -207,6 +210,7 @@ func TestLimitBranchNoticesAnAdmissionByAnotherProcess(t *testing.T) {
 }
 
 func TestLimitCancelOfABacklogCallsNoFunction(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var calls atomic.Int32
 		e := f.engine(concurrencyOf(1))
@@ -301,6 +305,7 @@ func TestLimitCancelDoesNotSkipAWaitingStepThatACrashedProcessMayHaveBegun(t *te
 }
 
 func TestLimitWaitHoldsNoWorker(t *testing.T) {
+	mongotest.SkipIfShort(t, "a variant")
 	withLimits(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		opts := concurrencyOf(1)

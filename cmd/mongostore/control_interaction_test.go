@@ -14,6 +14,7 @@ import (
 
 func TestDelayedRunIsNoProblem(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	require.NoError(t, s.engine.Setup(t.Context()))
 	at := s.clock.Now().Add(48 * time.Hour)

@@ -97,6 +97,7 @@ func TestDamagedStreamIsNoReasonToDeleteARun(t *testing.T) {
 
 func TestRepairSaysIfItCannotCheckARun(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	s.start(t, "ok")
 	id := strings.Repeat("x", 1025) // the store accepts it, but Describe fails

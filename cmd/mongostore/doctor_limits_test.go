@@ -42,6 +42,7 @@ func TestDoctorFindsLimitsThatNoEngineServes(t *testing.T) {
 
 func TestDoctorFindsALimitThatOnlyAStarterDeclares(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t)).withLimits(t)
 	s.requireRun(t, "setup -flow -yes", exitOK) // without limits, so the tickets have no index
 	s.enqueue(t, "imports", "acme", "a1", "a2")

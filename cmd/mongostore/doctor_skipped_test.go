@@ -26,6 +26,7 @@ func TestDoctorOmitsChecksOfAbsentStore(t *testing.T) {
 
 func TestDoctorSkipsChecksOfUnusableData(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	server := mongotest.Standalone(t)
 	s := newFixture(t, server)
 	s.setUpStore(t, mongostore.Config{})

@@ -294,6 +294,7 @@ func TestDoctorPrintsNoConnectionString(t *testing.T) {
 
 func TestDoctorNotesAPrefixWithoutAStore(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.setUpStore(t, mongostore.Config{})
 	s.setUpOutbox(t)

@@ -102,6 +102,7 @@ func TestDatabaseIsRequired(t *testing.T) {
 
 func TestWrongDatabaseSuggestsDatabase(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	server := mongotest.Start(t, mongotest.Options{})
 	client := server.Client()
 	s := &fixture{uri: server.URI(), client: client, db: client.Database("shop")}
@@ -143,6 +144,7 @@ func TestDamagedDocumentIsReported(t *testing.T) {
 // An undecodable dead letter is not requeued, and the exit code reports the incomplete requeue.
 func TestRequeueReportsMalformedDeadLetter(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
 	commit(t, store, order{Header: mongostore.Header{ID: "o"}}, changesEmittingTo("mailer"))

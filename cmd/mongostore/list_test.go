@@ -82,6 +82,7 @@ func TestListFiltersAsTyped(t *testing.T) {
 
 func TestOutboxFiltersAsTyped(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	store := s.setUpOutbox(t)
 	publish(t, store, "bob", "1", "2", "3")

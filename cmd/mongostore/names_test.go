@@ -57,6 +57,7 @@ func TestNamesThatLookLikeMistakes(t *testing.T) {
 
 func TestStartCreatesNoRunByAccident(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newQueueWithRuns(t, "order-7")
 	require.NoError(t, s.engine.Terminate(t.Context(), "order-7", "done"))
 	s.requireNameRefused(t, "ID contains a carriage return", "start", "order", "order-7\r", `"ok"`)

@@ -140,6 +140,7 @@ func TestToolsAgreeThroughoutAnOutage(t *testing.T) {
 
 func TestStuckRunHasAllPendingCallsAsItsTarget(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t)).withPastQueue(t, mongostore.Config{}, "")
 	w := flow.Register(s.engine, "ask", func(c *flow.Context, _ int) (int, error) {
 		return 0, flow.Parallel(c,

@@ -48,6 +48,7 @@ func TestInspectRuns(t *testing.T) {
 
 func TestShowPrintsLatestCheckpoints(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	loop := flow.Register(s.engine, "loop", func(c *flow.Context, n int) (_ int, err error) {
 		for i := 0; i < n && err == nil; i++ {

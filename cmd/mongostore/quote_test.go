@@ -107,6 +107,7 @@ func TestWrappingKeepsCommandsAndIDsWhole(t *testing.T) {
 
 func TestPastedIDWithFinalNewlineSelectsItsExecution(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	store := s.setUpStore(t, mongostore.Config{})
 	for _, id := range []string{"a", "a\n"} {

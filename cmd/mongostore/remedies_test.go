@@ -94,6 +94,7 @@ func TestRetry(t *testing.T) {
 
 func TestRefusalDoesNotStopOtherChanges(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newStoreFixture(t)
 	s.dead(t, "dead", "", "refused")
 	s.failing(t, "a", "", "refused")
@@ -210,6 +211,7 @@ func TestRepair(t *testing.T) {
 
 func TestRepairAllUsesTheApplicationsSettings(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newStoreFixture(t)
 	s.requireRun(t, "repair -all", exitOK, "nothing to repair")
 	s.setUpStore(t, mongostore.Config{FinishedStatuses: []string{"SHIPPED"}, RelayKinds: mongostore.KindOutbox})
@@ -305,6 +307,7 @@ func TestRemediesOnOutbox(t *testing.T) {
 
 func TestRetryAllLeavesInterruptedWorkWaiting(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newStoreFixture(t)
 	s.failing(t, "failing", "", "refused")
 	s.leased(t, "hung", "")

@@ -68,6 +68,7 @@ func TestRetryAllSkipsARunWhoseRetryIsDeadLettered(t *testing.T) {
 
 func TestShowNamesAChildDuringItsRetry(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFlowFixture(t, mongostore.Config{}, "")
 	w := flow.Register(s.engine, "parent", func(c *flow.Context, in string) (any, error) { return flow.RunChild(c, s.order, "child", in) })
 	_, err := w.Start(t.Context(), "p", "retry")

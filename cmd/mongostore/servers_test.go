@@ -99,6 +99,7 @@ func TestDoctorAfterSetupHasFailedOnAServerWithoutPartialIndexes(t *testing.T) {
 
 func TestDoctorDoesNotTakeAnEmptyStoreForAQueueWithAFailedSetup(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	s.setUpStore(t, mongostore.Config{Prefix: "flow_"})
 	s.requireFinding(t, "database", severityBad, "executions does not exist", "-prefix flow_")
@@ -134,6 +135,7 @@ func TestAtlasErrorsAreExplained(t *testing.T) {
 // Each subtest makes one server command time out. The timeout must not be mistaken for an empty result.
 func TestTimeoutIsNotTreatedAsEmptyResult(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	cluster := mongotest.Start(t, mongotest.Options{ReplicaSet: true})
 	client := cluster.Client()
 	s := &fixture{uri: cluster.URI(), client: client, db: client.Database("shop")}

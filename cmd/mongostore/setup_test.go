@@ -22,6 +22,7 @@ func (s *fixture) storedSettings(t *testing.T, collection string) *storedSetting
 
 func TestSetupLeavesTheSettingsToTheApplication(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	s.requireRun(t, "setup", exitDryRun, "executions does not exist yet", "would be set up")
 	s.requireRefusal(t, "setup -shard", exitProblemFound, "not a router")
@@ -91,6 +92,7 @@ func TestAfterRestoreCoversEveryStore(t *testing.T) {
 
 func TestSetupReplacesAnUncappedBellUnlessItHoldsOtherData(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	_, err := s.coll("bell").InsertMany(t.Context(), []any{bson.M{"due": 1.0}, bson.M{"due": 2.0, "quiet_ms": 5}, bson.M{"due": 3.0, "owner": "ada"}})
 	require.NoError(t, err)

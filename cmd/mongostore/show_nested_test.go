@@ -13,6 +13,7 @@ import (
 
 func TestShowDoesNotIndentEveryLevelOfNestedState(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	nested := strings.Repeat("[", 3000) + "7" + strings.Repeat("]", 3000)
 	_, err := s.setUpStore(t, mongostore.Config{}).Commit(t.Context(), &struct {

@@ -35,6 +35,7 @@ func TestParseIDsKeepsInvisibleCharactersOfAnID(t *testing.T) {
 
 func TestUnusableListOfIDsIsRejected(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	whole := encodeUTF16(binary.LittleEndian, "\ufeffa\r\norder-12")
 	for text, want := range map[string]string{
 		"a\n\n\xff":                          "line 3, column 1: invalid UTF-8",

@@ -56,6 +56,7 @@ func TestDoctorChecksEveryQueue(t *testing.T) {
 
 func TestQueueWhoseWorkerNeverStartedIsFound(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	s.setUpStore(t, mongostore.Config{})
 	commit(t, s.openStore(t, mongostore.Config{Prefix: "flow_plain_"}), order{Header: mongostore.Header{ID: "o"}}, changesEmittingTo("x"))
