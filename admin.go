@@ -51,10 +51,11 @@ func (q adminQueries) Database() *mongo.Database {
 }
 
 // Pending returns all executions with pending entries, ordered by when each can next be claimed. An execution
-// can be claimed once it is due and its lease, if any, has ended. Paused executions are left out.
+// can be claimed once it is due and its lease, if any, has ended. Paused executions and parked runs are left out.
 func (q adminQueries) Pending(ctx context.Context) ([]hook.Pending, error) {
+	isNotParked := bson.D{{Key: "$exists", Value: true}, {Key: "$not", Value: rawbson.Op("$gte", document.MinParkedDueAt)}}
 	docs, err := q.findExecutionDocs(withoutSession(ctx), document.Query{
-		Filter: bson.D{{Key: "due_at", Value: rawbson.Op("$exists", true)}, {Key: "paused_at", Value: rawbson.Op("$exists", false)}},
+		Filter: bson.D{{Key: "due_at", Value: isNotParked}, {Key: "paused_at", Value: rawbson.Op("$exists", false)}},
 		Fields: bson.D{{Key: "due_at", Value: 1}, {Key: "lease", Value: 1}},
 	})
 	if err != nil {

@@ -65,7 +65,7 @@ func TestPauseWorkflow_HoldsItsRunsInEveryProcess(t *testing.T) {
 		f.pauseWorkflow(operator, "ship")
 		start(f, web.ship, "ship-2", 0)
 		start(f, web.mail, "mail-1", 0)
-		f.drain(worker.Engine)
+		f.clock.RunUntilIdle(t, worker.Engine) // does not wait for paused work
 
 		assert.Equal(t, []string{"mail-1"}, steps.all())
 		assert.Equal(t, []flow.Pause{{Name: "ship", Reason: "the carrier is down", Since: f.clock.Now()}}, f.pauses(web.Engine))

@@ -51,7 +51,7 @@ func (c *Clock) RunFor(tb testing.TB, d time.Duration, relays ...Relay) {
 // RunUntilIdle is like [Clock.RunFor], but runs until nothing is pending. It also advances the clock to a run's flow.StartOptions.At and
 // Timeout, so use RunFor before a signal that must arrive in time.
 //
-// It does not wait for a paused execution, for a run that waits without a timeout, or for a flow.Ticket that the passing of time will not
+// It does not wait for paused work, for a run that waits without a timeout, or for a flow.Ticket that the passing of time will not
 // admit. [RequireNothingPending] lists the runs that still wait for a limit.
 //
 // Some work never becomes idle, such as a schedule or a timer that re-arms itself each time it fires. RunUntilIdle therefore stops the test

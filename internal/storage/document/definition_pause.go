@@ -59,10 +59,16 @@ func MarkPauseAsEnding(name string) (filter, update bson.D) {
 // RemovePause returns the update that removes the pause with the given ID.
 func RemovePause(id string) bson.D { return op("$pull", op("workflows", op("id", id))) }
 
+const (
+	parkedTimes = 1 << 16
+	// MinParkedDueAt is the lowest due_at of a parked run.
+	MinParkedDueAt = PausedDueAt - parkedTimes
+)
+
 // parkedDueAt returns the due_at of a workflow's parked runs, which is shortly before PausedDueAt. It depends on the name, so that the
 // due_at index finds those runs without reading the parked runs of other workflows.
 func parkedDueAt(name string) float64 {
-	return PausedDueAt - 1 - float64(crc32.ChecksumIEEE([]byte(name))%(1<<16))
+	return PausedDueAt - 1 - float64(crc32.ChecksumIEEE([]byte(name))%parkedTimes)
 }
 
 // DueRun is a run as a claim has read it.
