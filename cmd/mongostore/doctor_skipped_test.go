@@ -12,6 +12,7 @@ import (
 
 func TestDoctorOmitsChecksOfAbsentStore(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.ReplicaSet(t))
 	s.setUpOutbox(t)
 	require.Equal(t,

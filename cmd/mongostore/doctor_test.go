@@ -247,6 +247,7 @@ func copyReplacing(to io.Writer, from io.Reader, old, replacement string) {
 
 func TestDoctorReportsUnsupportedVersion(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	server := mongotest.Standalone(t)
 	s := newFixture(t, server)
 	s.setUpStore(t, mongostore.Config{})

@@ -80,6 +80,7 @@ func TestMissingPrivilegesAreReported(t *testing.T) {
 
 func TestMissingCollectionSuggestsPrefix(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFixture(t, mongotest.Standalone(t))
 	require.NoError(t, s.db.CreateCollection(t.Context(), "harel_executions"))
 	for _, args := range []string{"stats", "requeue -all -yes", "show x"} {

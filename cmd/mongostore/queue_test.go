@@ -76,6 +76,7 @@ func (taggedCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(d
 
 func TestRunsNeedNoCodec(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newFlowFixture(t, mongostore.Config{Codec: taggedCodec{}}, "")
 	s.start(t, "r")
 	s.requireRun(t, "show -flow -json r", exitOK, `"name":"step charge"`, `"seconds":0}`)

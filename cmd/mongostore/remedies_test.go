@@ -55,6 +55,7 @@ func TestDiscard(t *testing.T) {
 
 func TestBuryKeepsTheLastError(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newStoreFixture(t)
 	a, b := s.failing(t, "a", "", "refused"), s.failing(t, "b", "", "refused")
 	s.requireRefusal(t, "bury a", exitNotFound, "not of execution a: its pending entries are "+a)

@@ -107,6 +107,7 @@ func TestDoctorDoesNotTakeAnEmptyStoreForAQueueWithAFailedSetup(t *testing.T) {
 
 func TestAtlasErrorsAreExplained(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	server := mongotest.Standalone(t)
 	s := newFixture(t, server)
 	s.setUpStore(t, mongostore.Config{})

@@ -67,6 +67,7 @@ func TestShowDoesNotBlameARejectedRequestForAWait(t *testing.T) {
 
 func TestCancelStoresAReason(t *testing.T) {
 	t.Parallel()
+	mongotest.SkipIfShort(t, "a variant")
 	s := newAskedRun(t, nil, 500)
 	version := s.describe(t, "r").Summary.Version
 	for _, reason := range []string{strings.Repeat("x", 1025), "a\xffb", "a\x00b"} {
