@@ -10,7 +10,7 @@
 #   HOSTS      long makes test/hosts inject 30 faults, and record the result
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
-#   SUITE      another benchmark for bench/peers: members, history, slow or sustained
+#   SUITE      another benchmark for bench/peers: standalone, members, waits, history, slow or sustained
 #   ARGS       arguments for a demo                  (e.g. '-orders 100 -kills 2')
 # See tests/README.md#test-servers for how the tests and demos choose a MongoDB server.
 
@@ -350,7 +350,8 @@ bench: ## benchmark on a replica set, and write bench/results.json; see bench/RE
 	@cd bench && ../$(WITHMONGO) -only replicaset -cache 4 $(if $(BENCH_SHORT),-memory) -- ../.bin/bench
 
 # The suite "members" starts its own replica set.
-PEERS_SERVER = ../../$(WITHMONGO) -only replicaset -cache $(if $(filter slow,$(SUITE)),2,4) $(if $(BENCH_SHORT),-memory) --
+PEERS_SERVER = ../../$(WITHMONGO) -only $(or $(filter standalone,$(SUITE)),replicaset) -cache $(if $(filter slow,$(SUITE)),2,4) \
+	$(if $(BENCH_SHORT),-memory) --
 
 .PHONY: bench/peers
 bench/peers: ## benchmark against river and DBOS on PostgreSQL, and write bench/peers/results.json; see bench/README.md for SUITE

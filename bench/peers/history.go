@@ -22,7 +22,7 @@ func runHistory(ctx context.Context) error {
 		return err
 	}
 	results.print(historyTable)
-	return publish(func(all *Results) { all.History = *results })
+	return publish(func(all *Results) { all.replace("", *results) })
 }
 
 func historyGroups() []rowGroup {

@@ -64,21 +64,29 @@ func now() (time.Time, error) { return time.Now(), nil }
 
 // measureLatency calls write once per job, and records the median time from that call to the time that ended returns.
 func (m *meter) measureLatency(ctx context.Context, pause func(), write func(context.Context) error, ended endFunc) error {
+	return m.measureDelay(ctx, pause, func(ctx context.Context) (time.Duration, error) {
+		begin := time.Now()
+		if err := write(ctx); err != nil {
+			return 0, err
+		}
+		at, err := ended()
+		return at.Sub(begin), err
+	})
+}
+
+// measureDelay calls timeJob once per job, and records the median of its results.
+func (m *meter) measureDelay(ctx context.Context, pause func(), timeJob func(context.Context) (time.Duration, error)) error {
 	took := make([]float64, m.jobs)
 	for i := range took {
 		pause()
-		begin := time.Now()
-		if err := write(ctx); err != nil {
-			return err
-		}
-		at, err := ended()
+		delay, err := timeJob(ctx)
 		if err != nil {
 			return err
 		}
-		if at.Before(begin) {
+		if delay < 0 {
 			return errors.New("a job began before it was submitted, so an earlier job ran twice")
 		}
-		took[i] = harness.Micros(at.Sub(begin))
+		took[i] = harness.Micros(delay)
 	}
 	m.result.Time = harness.Median(took)
 	return nil

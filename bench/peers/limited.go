@@ -53,16 +53,19 @@ func measureLimited(ctx context.Context, q jobs.LimitedQueue, steps *stepWatcher
 	if err := jobs.ReceiveN(ctx, min(m.jobs, jobs.LimitedConcurrency), steps.begun); err != nil {
 		return err
 	}
-	var workflows, checkpoints int64
 	want := int64(m.jobs)
 	err := m.Measure(ctx, func() error {
 		close(steps.gate)
 		err := jobs.ReceiveN(ctx, 1, steps.allEnded)
-		for err == nil && workflows < want {
-			workflows, checkpoints, err = q.CountStored(ctx)
+		for succeeded := int64(0); err == nil && succeeded < want; {
+			succeeded, err = q.CountSucceeded(ctx)
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	workflows, checkpoints, err := q.CountStored(ctx)
 	switch {
 	case err != nil:
 		return err

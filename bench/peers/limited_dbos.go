@@ -43,6 +43,11 @@ func (d *limitedDBOS) EnqueueLimited(context.Context) error {
 
 func (d *limitedDBOS) Launch(context.Context) error { return dbos.Launch(d.running) }
 
+func (d *limitedDBOS) CountSucceeded(ctx context.Context) (n int64, err error) {
+	err = d.pool.QueryRow(ctx, "SELECT count(*) FROM dbos.workflow_status WHERE status = 'SUCCESS'").Scan(&n)
+	return n, err
+}
+
 func (d *limitedDBOS) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {
 	return countStoredDBOS(ctx, d.pool)
 }

@@ -29,6 +29,8 @@ func (f fakeLimitedQueue) Launch(ctx context.Context) error {
 	return nil
 }
 
+func (f fakeLimitedQueue) CountSucceeded(context.Context) (int64, error) { return f.workflows, nil }
+
 func (f fakeLimitedQueue) CountStored(context.Context) (workflows, checkpoints int64, err error) {
 	return f.workflows, f.checkpoints, nil
 }
@@ -47,29 +49,5 @@ func TestLimitedRowVerifiesItsWork(t *testing.T) {
 		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("got %v, want %q", err, tc.want)
 		}
-	}
-}
-
-func TestLimitedRowsCanBePublishedAlone(t *testing.T) {
-	for _, tc := range []struct {
-		rows, write, short string
-		want               bool
-	}{
-		{limitedPrefix, "1", "", true},
-		{limitedPrefix, "", "", false},
-		{limitedPrefix, "1", "1", false},
-		{limitedPrefix + "/50ms", "1", "", false},
-	} {
-		t.Setenv("BENCH", tc.rows)
-		t.Setenv("BENCH_WRITE", tc.write)
-		t.Setenv("BENCH_SHORT", tc.short)
-		if got := shouldWriteResults(); got != tc.want {
-			t.Errorf("%+v: got %v", tc, got)
-		}
-	}
-	all := Results{NoopResults: NoopResults{Rows: []Result{{Name: "drain"}}}}
-	all.replaceNoop(NoopResults{Rows: []Result{{Name: limitedPrefix}}})
-	if len(all.Rows) != 1 || all.Rows[0].Name != "drain" || len(all.Limited.Rows) != 1 {
-		t.Errorf("got %+v", all)
 	}
 }

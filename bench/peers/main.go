@@ -1,13 +1,15 @@
 // Peers compares mongostore with river and DBOS for Go, which store their jobs in PostgreSQL.
 // See ../README.md.
 //
-//	peers           measure the rows with no-op handlers
-//	peers members   measure workflows and latencies on three members with a round trip of 5 ms
-//	peers history   measure runs with many children or requests
-//	peers slow      measure the rows with slow handlers
-//	peers sustained measure minutes of full load, and a large backlog
+//	peers             measure the rows with no-op handlers
+//	peers standalone  measure workflows and latencies on a standalone server
+//	peers members     measure them on three members with a round trip of 5 ms
+//	peers waits       measure the delays of waiting callers, and the load of idle engines
+//	peers history     measure runs with many children or requests
+//	peers slow        measure the rows with slow handlers
+//	peers sustained   measure minutes of full load, and a large backlog
 //
-// Each command also writes its section of results.json, and the tables of the docs. `make bench/peers` builds the
+// Each command also writes its rows to results.json, and the tables of the docs. `make bench/peers` builds the
 // program and runs it, with SUITE as the command.
 package main
 
@@ -19,6 +21,9 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"github.com/execstore/mongostore/bench/internal/pages"
+	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
 func main() {
@@ -45,6 +50,10 @@ func run(ctx context.Context) error {
 	switch command := strings.Join(os.Args[1:], " "); command {
 	case "":
 		return runNoop(ctx)
+	case "standalone":
+		return runStandalone(ctx)
+	case "waits":
+		return runWaits(ctx)
 	case "members":
 		return runMembers(ctx)
 	case "history":
@@ -54,7 +63,7 @@ func run(ctx context.Context) error {
 	case "sustained":
 		return runSustained(ctx)
 	default:
-		return fmt.Errorf("unknown command %q: want members, history, slow or sustained", command)
+		return fmt.Errorf("unknown command %q: want standalone, members, waits, history, slow or sustained", command)
 	}
 }
 
@@ -65,15 +74,30 @@ func runNoop(ctx context.Context) error {
 		return err
 	}
 	defer replicaSet.close()
+	return compareWithPostgres(ctx, replicaSet, "", noopGroups(), noopTables)
+}
+
+// runStandalone measures workflows and latencies on a MongoDB server without replication.
+func runStandalone(ctx context.Context) error {
+	standalone, err := openServer(mongod.EnvURI, "bench/peers SUITE=standalone")
+	if err != nil {
+		return err
+	}
+	defer standalone.close()
+	return compareWithPostgres(ctx, standalone, pages.StandalonePrefix, standaloneGroups(), loneTables)
+}
+
+// compareWithPostgres measures all peers, and publishes the rows with the prefix before their names.
+func compareWithPostgres(ctx context.Context, mongo *mongoServer, prefix string, groups []rowGroup, tables []table) error {
 	postgres, err := startPostgres(ctx)
 	if err != nil {
 		return err
 	}
 	defer postgres.stop()
-	results, err := measureNoop(ctx, noopGroups(), append(mongostorePeers(replicaSet), peer{riverName, postgres}, peer{dbosName, postgres}))
+	results, err := measureNoop(ctx, groups, append(mongostorePeers(mongo), peer{riverName, postgres}, peer{dbosName, postgres}))
 	if err != nil {
 		return err
 	}
-	results.print(noopTables...)
-	return publish(func(all *Results) { all.replaceNoop(*results) })
+	results.print(tables...)
+	return publish(func(all *Results) { all.replace(prefix, *results) })
 }

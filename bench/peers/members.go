@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/execstore/mongostore/bench/internal/pages"
 	"github.com/execstore/mongostore/internal/testenv/mongod"
 )
 
@@ -48,8 +49,8 @@ func measureMembers(ctx context.Context, mongo *mongoServer, postgres *delayedPo
 	if err := postgres.checkQuorum(ctx); err != nil { // a lost standby would have left more CPU to the others
 		return err
 	}
-	results.print(membersTables...)
-	return publish(func(all *Results) { all.Members = *results })
+	results.print(loneTables...)
+	return publish(func(all *Results) { all.replace(pages.MembersPrefix(results.Versions), *results) })
 }
 
 // delayedSet is a replica set whose members know each other only by the addresses of delaying proxies.

@@ -22,11 +22,15 @@ type mongoServer struct {
 	statusBytes atomic.Int64 // the size of all replies to serverStatus, which usage omits
 }
 
-// openReplicaSet connects to the server that make has started.
 func openReplicaSet(makeArgs string) (*mongoServer, error) {
-	uri := os.Getenv(mongod.EnvRSURI)
+	return openServer(mongod.EnvRSURI, makeArgs)
+}
+
+// openServer connects to the server that make has started, whose URI is in the environment variable.
+func openServer(variable, makeArgs string) (*mongoServer, error) {
+	uri := os.Getenv(variable)
 	if uri == "" {
-		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", mongod.EnvRSURI, makeArgs)
+		return nil, fmt.Errorf("%s is not set: run `make %s`, which starts a server", variable, makeArgs)
 	}
 	return connectMongo(uri)
 }

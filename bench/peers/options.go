@@ -4,27 +4,19 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// shouldWriteResults reports whether the results replace the published figures. That requires all rows and peers at
-// full size, and either the usual number of rounds or BENCH_WRITE. With BENCH_WRITE, the rows with a limit suffice.
+// shouldWriteResults reports whether the results replace the published figures. That requires all peers at full size, and either
+// BENCH_WRITE, or all rows and the usual number of rounds.
 func shouldWriteResults() bool {
-	if isExploratoryRun() {
+	if os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") != "" {
 		return false
 	}
-	rows := os.Getenv("BENCH")
-	if os.Getenv("BENCH_WRITE") != "" {
-		return rows == "" || rows == limitedPrefix
-	}
-	return rows+os.Getenv("BENCH_ROUNDS") == ""
-}
-
-// isExploratoryRun reports whether the figures are unfit to publish, even with BENCH_WRITE.
-func isExploratoryRun() bool {
-	return os.Getenv("BENCH_SHORT")+os.Getenv("BENCH_PEERS")+os.Getenv("BENCH_CPUPROFILE") != ""
+	return os.Getenv("BENCH_WRITE") != "" || os.Getenv("BENCH")+os.Getenv("BENCH_ROUNDS") == ""
 }
 
 func roundsFromEnv(usual int) (int, error) {
@@ -48,7 +40,11 @@ func noopBenchFromEnv(groups []rowGroup, peers []peer) (b *noopBench, err error)
 	if groups, b.peers, err = selectPeers(groups, peers, os.Getenv("BENCH_PEERS")); err != nil {
 		return nil, err
 	}
-	b.groups = selectRows(groups, os.Getenv("BENCH"))
+	prefix, err := regexp.Compile("^(?:" + os.Getenv("BENCH") + ")")
+	if err != nil {
+		return nil, fmt.Errorf("BENCH: %w", err)
+	}
+	b.groups = selectRows(groups, prefix)
 	if len(b.groups) == 0 {
 		return nil, fmt.Errorf("no row of the selected peers starts with BENCH=%q", os.Getenv("BENCH"))
 	}
@@ -77,12 +73,12 @@ func selectPeers(groups []rowGroup, peers []peer, list string) ([]rowGroup, []pe
 	return groups, slices.DeleteFunc(peers, func(p peer) bool { return !slices.Contains(names, p.name) }), nil
 }
 
-// selectRows keeps the rows whose names have the prefix, and the rows that these need directly.
-func selectRows(groups []rowGroup, prefix string) (selected []rowGroup) {
+// selectRows keeps the rows whose names match the prefix, and the rows that these need directly.
+func selectRows(groups []rowGroup, prefix *regexp.Regexp) (selected []rowGroup) {
 	wanted := map[string]bool{}
 	for _, g := range groups {
 		for _, r := range g.rows {
-			if strings.HasPrefix(r.name, prefix) {
+			if prefix.MatchString(r.name) {
 				wanted[r.name] = true
 				wanted[r.needs] = true
 			}

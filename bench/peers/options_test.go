@@ -11,6 +11,8 @@ func TestEnvironmentSelectsRowsAndPeers(t *testing.T) {
 		{"drain", "tuned,river", "enqueue/tuned drain/tuned mongostore base river"},
 		{"chain/equal", "river", "chain/equal/4 chain/equal/100 river"},
 		{"flow/single/pipelined", "default", "flow/single flow/single/pipelined mongostore base"},
+		{"chain$|flow/(four|wake/5)", "default", "chain flow/four flow/wake/5 mongostore base"},
+		{"single", "", `no row of the selected peers starts with BENCH="single"`},
 		{"flow/", "tuned", `no row of the selected peers starts with BENCH="flow/"`},
 		{"", "base", `BENCH_PEERS has the unknown name "base": want default, equal, tuned, river or DBOS`},
 	} {

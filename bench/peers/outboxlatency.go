@@ -13,6 +13,27 @@ const envChildOutbox = "MONGOSTORE_PEERS_OUTBOX"
 
 // outboxLatency measures the time from the start of a transaction until a child process handles its event.
 func outboxLatency(ctx context.Context, p openPeer, m *meter) error {
+	return withOutboxChild(ctx, p, func(service jobs.Service, handled endFunc) error {
+		return m.measureLatency(ctx, idlePause, service.SubmitWithNewKey, handled)
+	})
+}
+
+// publishDelay measures the time from the commit of a driver's transaction until a child process handles its event.
+func publishDelay(ctx context.Context, p openPeer, m *meter) error {
+	return withOutboxChild(ctx, p, func(service jobs.Service, handled endFunc) error {
+		return m.measureDelay(ctx, idlePause, func(ctx context.Context) (time.Duration, error) {
+			commitStart, err := service.SubmitInDriverTransaction(ctx)
+			if err != nil {
+				return 0, err
+			}
+			at, err := handled()
+			return at.Sub(commitStart), err
+		})
+	})
+}
+
+// withOutboxChild calls use while a child process handles the events of the service.
+func withOutboxChild(ctx context.Context, p openPeer, use func(service jobs.Service, handled endFunc) error) error {
 	service, err := p.engine.(jobs.Services).OpenOutboxService(ctx)
 	if err != nil {
 		return err
@@ -21,7 +42,7 @@ func outboxLatency(ctx context.Context, p openPeer, m *meter) error {
 	if err != nil {
 		return err
 	}
-	err = m.measureLatency(ctx, idlePause, service.SubmitWithNewKey, child.readStartTime)
+	err = use(service, child.readStartTime)
 	if err == nil {
 		err = waitUntilHandled(ctx, service)
 	}

@@ -15,30 +15,24 @@ import (
 	"github.com/execstore/mongostore/bench/internal/pages"
 )
 
-// Results is the content of results.json. Each suite measures and replaces its own sections.
+// Results is the content of results.json.
 type Results struct {
-	NoopResults
-	Limited NoopResults `json:"limited,omitzero"` // the rows with limitedPrefix, which can be measured alone
-	Members NoopResults `json:"members"`
-	History NoopResults `json:"history"`
-	Slow    SlowResults `json:"slow"`
-
-	Sustained map[string]NoopResults `json:"sustained,omitempty"` // by row, because each can be measured alone
+	Sections []NoopResults `json:"sections"` // each has the rows that were last measured together
+	Slow     SlowResults   `json:"slow"`
 }
 
-// replaceNoop replaces the sections of `make bench/peers` for which measured has rows.
-func (r *Results) replaceNoop(measured NoopResults) {
-	bySection := map[*NoopResults][]Result{}
-	for _, row := range measured.Rows {
-		section := &r.NoopResults
-		if strings.HasPrefix(row.Name, limitedPrefix) {
-			section = &r.Limited
-		}
-		bySection[section] = append(bySection[section], row)
+// replace stores the measured rows as a new section, with the prefix before their names. All other rows stay.
+func (r *Results) replace(prefix string, measured NoopResults) {
+	measured.Rows = slices.Clone(measured.Rows)
+	isMeasured := map[string]bool{}
+	for i := range measured.Rows {
+		measured.Rows[i].Name = prefix + measured.Rows[i].Name
+		isMeasured[measured.Rows[i].Name] = true
 	}
-	for section, rows := range bySection {
-		*section = NoopResults{measured.Environment, rows}
+	for i := range r.Sections {
+		r.Sections[i].Rows = slices.DeleteFunc(r.Sections[i].Rows, func(row Result) bool { return isMeasured[row.Name] })
 	}
+	r.Sections = slices.DeleteFunc(append(r.Sections, measured), func(s NoopResults) bool { return len(s.Rows) == 0 })
 }
 
 // Environment describes how a section was measured.
@@ -204,15 +198,11 @@ func versionsOf(ctx context.Context, peers []peer) ([]string, error) {
 
 const resultsFile = "results.json"
 
-// publish changes one section of results.json and regenerates the tables, if shouldWriteResults allows it.
+// publish changes results.json and regenerates the tables, if shouldWriteResults allows it.
 func publish(change func(*Results)) error {
 	if !shouldWriteResults() {
 		return nil
 	}
-	return writeResults(change)
-}
-
-func writeResults(change func(*Results)) error {
 	all, err := readResults()
 	if err != nil {
 		return err

@@ -86,26 +86,37 @@ func noopGroups() []rowGroup {
 	}
 }
 
-// memberGroups returns the rows of `make bench/peers SUITE=members`.
-func memberGroups() []rowGroup {
-	const n = 13 // samples of a latency row
-	const runs = 10
+// loneSamples is the number of samples of a latency row in loneGroups.
+const loneSamples = 13
+
+// loneGroups returns the rows with little load, which need no transactions. runs is the size of the rows with one caller.
+func loneGroups(runs int) []rowGroup {
+	const n = loneSamples
 	withDBOS := jobCounts{n, n, 0, n}
-	withRiver := jobCounts{n, n, n, 0}
 	return []rowGroup{
 		rawWriteGroup(50, n),
 		{defaultSelector, nil, append(loneFlowRows(runs, n), []rowSpec{
 			{name: "flow/three", run: sleepingRow(3), jobs: jobCounts{24, 24, 0, 24}},
 			{name: "flow/child", run: childLatency, jobs: withDBOS, isLatency: true},
+			{name: "flow/actions", run: actionsLatency, jobs: bothRevisions(n), isLatency: true},
+			{name: "flow/ticket", run: limitedStepDelay, jobs: bothRevisions(n), isLatency: true},
 			{name: "flow/remote/single", run: remoteWorkflowRow(1, frequentPolls), jobs: jobCounts{runs, runs, 0, runs}},
 			{name: "flow/remote/signal", run: remoteSignalLatency, jobs: withDBOS, isLatency: true},
 			{name: "flow/remote/ask", run: askRow(0), jobs: withDBOS, isLatency: true},
 		}...)},
-		{defaultSelector, &jobs.Settings{}, append(
-			latencyRows("", jobCounts{n, n, n, n}, withRiver),
-			rowSpec{name: "outbox/latency/remote", run: outboxLatency, jobs: withRiver, isLatency: true},
-		)},
+		{defaultSelector, &jobs.Settings{}, latencyRows("", jobCounts{n, n, n, n}, jobCounts{n, n, n, 0})},
 	}
+}
+
+// standaloneGroups returns the rows of `make bench/peers SUITE=standalone`.
+func standaloneGroups() []rowGroup { return loneGroups(100) }
+
+// memberGroups returns the rows of `make bench/peers SUITE=members`.
+func memberGroups() []rowGroup {
+	const n = loneSamples
+	return append(loneGroups(10), rowGroup{defaultSelector, &jobs.Settings{}, []rowSpec{
+		{name: "outbox/latency/remote", run: outboxLatency, jobs: jobCounts{n, n, n, 0}, isLatency: true},
+	}})
 }
 
 func rawWriteGroup(busy, idle int) rowGroup {

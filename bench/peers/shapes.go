@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// In these rows, workflows with a child or with slow steps execute in the caller's process.
+// In these rows, workflows with a child, actions, a limit or slow steps execute in the caller's process.
 
 const maxStepTime = 20 * time.Millisecond
 
@@ -44,6 +44,26 @@ func measureParents(ctx context.Context, engine jobs.LocalWorkflows, m *meter) e
 		return err
 	}
 	return expectSuccessfulWorkflows(ctx, engine, 2*(1+m.jobs))
+}
+
+// actionsLatency measures the time from the start of a run of three actions to its result.
+func actionsLatency(ctx context.Context, p openPeer, m *meter) error {
+	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
+		if err := f.RunActions(ctx); err != nil { // opens the connections
+			return err
+		}
+		return m.measureLatency(ctx, claimPause, f.RunActions, now)
+	})
+}
+
+// limitedStepDelay measures the delay of a step that needs a slot of an unused limit.
+func limitedStepDelay(ctx context.Context, p openPeer, m *meter) error {
+	return withFlow(ctx, p.peer, jobs.FlowSettings{LimitedStep: jobs.SleepingStep(0)}, options.Client(), func(f jobs.Flow) error {
+		if _, err := f.TimeLimitedStep(ctx); err != nil { // creates the limit
+			return err
+		}
+		return m.measureDelay(ctx, idlePause, f.TimeLimitedStep)
+	})
 }
 
 // sleepingRow is like workflowRow, with steps that sleep for up to maxStepTime.

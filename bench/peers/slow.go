@@ -68,6 +68,9 @@ func runSlow(ctx context.Context) error {
 		results.Rows = append(results.Rows, slowResultOf(s, scores))
 	}
 	fmt.Print("\n", results.markdown())
+	if len(results.Rows) < len(scenarios) { // these rows are stored only together
+		return nil
+	}
 	return publish(func(all *Results) { all.Slow = results })
 }
 

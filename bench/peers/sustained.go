@@ -44,9 +44,8 @@ func sustainedPlanFromEnv() (sustainedPlan, error) {
 	return plan, nil
 }
 
-// shouldWriteResults accepts any selection of rows with BENCH_WRITE, because each row is stored with its own environment.
 func (s sustainedPlan) shouldWriteResults() bool {
-	return s == fullSustainedPlan && !isExploratoryRun() && (os.Getenv("BENCH_WRITE") != "" || shouldWriteResults())
+	return s == fullSustainedPlan && shouldWriteResults()
 }
 
 // groups returns the rows of `make bench/peers SUITE=sustained`. Their job counts only select the peers.
@@ -130,7 +129,7 @@ func (s sustainedPlan) runRow(ctx context.Context, r rowSpec, peers []peer) erro
 	if !s.shouldWriteResults() {
 		return nil
 	}
-	return writeResults(func(all *Results) { all.replaceSustained(r.name, results) })
+	return publish(func(all *Results) { all.replace("", results) })
 }
 
 // runSustainedTrial drops the trial's database, so that the next peer does not compete with its vacuum or checkpoint.

@@ -51,10 +51,3 @@ func formatSustainedSample(s sample) string {
 	}
 	return text
 }
-
-func (r *Results) replaceSustained(row string, measured NoopResults) {
-	if r.Sustained == nil {
-		r.Sustained = map[string]NoopResults{}
-	}
-	r.Sustained[row] = measured
-}

@@ -134,28 +134,30 @@ var rawWriteLines = []line{
 	{result: "write/idle", label: "one raw write, after a pause, µs"},
 }
 
-var membersTables = []table{
-	{baseTitle, baseColumns, slices.Concat(withCommands(memberRateLines), memberFlowDelayLines, memberJobLines)},
-	{"Three members: workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}},
-		slices.Concat(memberRateLines, memberFlowDelayLines, memberJobLines[:1])},
-	{"Three members: raw writes and jobs", jobColumns[:2], slices.Concat(rawWriteLines, memberJobLines)},
+var loneTables = []table{
+	{baseTitle, baseColumns, slices.Concat(withCommands(loneRateLines), loneFlowDelayLines, loneJobLines)},
+	{"Workflows", []column{{mongostoreName, "flow"}, {dbosName, dbosName}},
+		slices.Concat(loneRateLines, loneFlowDelayLines, loneJobLines[:1])},
+	{"Raw writes and jobs", jobColumns[:2], slices.Concat(rawWriteLines, loneJobLines)},
 }
 
-var memberRateLines = []line{
+var loneRateLines = []line{
 	{result: "flow/single", label: "one caller, workflows/s"},
 	{result: "flow/single/pipelined", label: "one caller, pipelined, workflows/s"},
 	{result: "flow/three", label: "three callers, steps of 0 to 20 ms, workflows/s"},
 	{result: "flow/remote/single", label: "one caller, another process, workflows/s"},
 }
 
-var memberFlowDelayLines = []line{
+var loneFlowDelayLines = []line{
 	{result: "flow/child", label: "a parent with one child, µs"},
+	{result: "flow/actions", label: "a run of three actions, µs"},
+	{result: "flow/ticket", label: "the delay of a step that needs a slot, µs"},
 	{result: "flow/signal", label: "`Signal` to result, µs"},
 	{result: "flow/remote/signal", label: "`Signal` to next step, another process, µs"},
 	{result: "flow/remote/ask", label: "`Ask`, another process, µs"},
 }
 
-var memberJobLines = []line{
+var loneJobLines = []line{
 	{result: "latency/local", label: "enqueue to handler, same process, µs"},
 	{result: "latency/remote", label: "enqueue to handler, another process, µs"},
 	{result: "outbox/latency/remote", label: "outbox: publish to handler, another process, µs"},
@@ -178,4 +180,17 @@ var historyTable = table{"Long histories", baseColumns, []line{
 	{result: "history/wake/1000", label: "… after 1,000"},
 	{result: "history/ask/100", label: "a request after 100 others, bytes"},
 	{result: "history/ask/1000", label: "… after 1,000"},
+}}
+
+var waitsTable = table{"Waits and idle engines", baseColumns, []line{
+	{result: "wait/start", label: "`Start` in a driver's transaction: commit to step, µs"},
+	{result: "wait/publish", label: "`Publish` in a driver's transaction: commit to handler, µs"},
+	{result: "wait/result", label: "a slow step's end to `Result`, µs"},
+	{result: "wait/ask", label: "`Ask` beside a slow step, µs"},
+	{result: "wait/cancel", label: "`Cancel` to the end of an interruptible step, µs"},
+	{result: "idle/1", label: "one idle engine, commands/s"},
+	{result: "idle/50", label: "50 idle engines, commands/s"},
+	{result: "idle/50/run", label: "one caller and 50 engines, workflows/s"},
+	{result: "idle/50/run/cpu", label: "… CPU per workflow, µs"},
+	{result: "idle/50/run/commands", label: "… commands per workflow"},
 }}

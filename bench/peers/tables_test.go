@@ -55,7 +55,8 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 		}
 	}
 	check(noopGroups(), noopTables...)
-	check(memberGroups(), membersTables...)
+	check(memberGroups(), loneTables...)
+	check(waitGroups(), waitsTable)
 	check(historyGroups(), historyTable)
 	sustained := fullSustainedPlan.groups()
 	for _, r := range sustained[0].rows {

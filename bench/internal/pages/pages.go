@@ -31,6 +31,9 @@ func Write(root string) error {
 		{benchmarksPage, "overload", formatOverload(r)},
 		{benchmarksPage, "limits", formatLimits(r)},
 		{benchmarksPage, "streams", formatStreams(r)},
+		{benchmarksPage, "standalone", formatLone(r, StandalonePrefix)},
+		{benchmarksPage, "members-eight", formatLone(r, membersOf8Prefix)},
+		{benchmarksPage, waitsTable.block, waitsTable.formatMeasured(r)},
 	}
 	for _, t := range performanceTables {
 		blocks = append(blocks, block{performancePage, t.block, t.format(r)})

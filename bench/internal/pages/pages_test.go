@@ -149,7 +149,7 @@ func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
 		{"name": "limits/backlog/delay", "unit": "µs", "ours": 21500, "floor": 20100},
 		{"name": "limits/backlog/commands", "unit": "commands", "ours": 31, "floor": 30}]`)
 	write(t, root, peerResultsFile,
-		`{"limited": {"rows": [{"name": "flow/limited/poll20", "unit": "per second", "medians": {"mongostore": 400, "DBOS": 700}}]}}`)
+		`{"sections": [{"rows": [{"name": "flow/limited/poll20", "unit": "per second", "medians": {"mongostore": 400, "DBOS": 700}}]}]}`)
 	r, err := readResults(root)
 	require.NoError(t, err)
 	assert.Equal(t, "|  | `flow` | compared with |"+`
@@ -166,8 +166,8 @@ func TestSustainedTablesShowTheRowsThatWereMeasured(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	write(t, root, ownResultsFile, `[]`)
-	write(t, root, peerResultsFile, `{"sustained": {"sustained/outbox": {"rows": [{"name": "sustained/outbox/first", "unit": "per second",
-		"medians": {"mongostore": 400, "river": 800}, "ratios": {"river": {"median": 0.5}}}]}}}`)
+	write(t, root, peerResultsFile, `{"sections": [{"rows": [{"name": "sustained/outbox/first", "unit": "per second",
+		"medians": {"mongostore": 400, "river": 800}, "ratios": {"river": {"median": 0.5}}}]}]}`)
 	r, err := readResults(root)
 	require.NoError(t, err)
 	assert.Contains(t, sustainedTables[0].formatMeasured(r), "--- |\n| outbox events per second, first 10 s | 400 | 800 | 0.50 |\n")
@@ -175,14 +175,17 @@ func TestSustainedTablesShowTheRowsThatWereMeasured(t *testing.T) {
 	assert.Empty(t, r.missing)
 }
 
-func TestMembersRowsStayApartFromThoseOfOneMember(t *testing.T) {
+func TestLoneTablesShowTheRowsOfTheirServers(t *testing.T) {
 	t.Parallel()
-	root := t.TempDir()
-	write(t, root, ownResultsFile, `[]`)
-	write(t, root, peerResultsFile, `{"rows": [{"name": "flow/single", "medians": {"mongostore": 130}}],
-		"members": {"rows": [{"name": "flow/single", "medians": {"mongostore": 12, "DBOS": 20}}]}}`)
-	r, err := readResults(root)
-	require.NoError(t, err)
-	assert.Equal(t, map[string]float64{mongostore: 130}, r.find("flow/single").values)
-	assert.Equal(t, map[string]float64{mongostore: 12, dbos: 20}, r.find("members/flow/single").values)
+	assert.Equal(t, "members/", MembersPrefix([]string{"river 8.0", "MongoDB 7.0.34"}))
+	prefix := MembersPrefix([]string{"Go 1.27", "MongoDB 8.0.23"})
+	r := &results{rows: map[string]row{
+		"flow/single": {unit: "per second", values: map[string]float64{mongostore: 130, dbos: 200}},
+		prefix + "latency/remote": {
+			unit: "µs", values: map[string]float64{mongostore: 12_000, river: 8000}, ratios: map[string]float64{river: 1.5},
+		},
+	}}
+	assert.Equal(t, "Not measured.\n", formatLone(r, StandalonePrefix))
+	assert.Contains(t, formatLone(r, membersOf8Prefix), "--- |\n| job's delay, another process, ms | 12.0 | river: 8.00 | 1.50 |\n")
+	assert.Empty(t, r.missing)
 }

@@ -17,9 +17,6 @@ const (
 	baseline   = "baseline"
 )
 
-// membersPrefix precedes the names of the rows of `make bench/peers SUITE=members`, because other suites have the same names.
-const membersPrefix = "members/"
-
 // row is a row of either results file.
 type row struct {
 	unit         string
@@ -81,9 +78,8 @@ type peerSection struct {
 func readResults(root string) (*results, error) {
 	var own []ownRow
 	var peers struct {
-		peerSection
-		Limited, Members, History, Slow peerSection
-		Sustained                       map[string]peerSection
+		Sections []peerSection
+		Slow     peerSection
 	}
 	err := errors.Join(
 		harness.ReadJSON(filepath.Join(root, ownResultsFile), &own),
@@ -94,13 +90,9 @@ func readResults(root string) (*results, error) {
 	}
 	r := &results{rows: map[string]row{}}
 	r.addOwn(own)
-	r.addPeers("", peers.peerSection)
-	r.addPeers("", peers.Limited)
-	r.addPeers("", peers.History)
-	r.addPeers(membersPrefix, peers.Members)
 	r.addSlow(peers.Slow)
-	for _, section := range peers.Sustained {
-		r.addPeers("", section)
+	for _, section := range peers.Sections {
+		r.addPeers(section)
 	}
 	return r, nil
 }
@@ -119,13 +111,13 @@ func (r *results) addOwn(rows []ownRow) {
 
 func (s peerSection) environment() environment { return environment{s.Cores, s.Versions} }
 
-func (r *results) addPeers(prefix string, s peerSection) {
+func (r *results) addPeers(s peerSection) {
 	for _, p := range s.Rows {
 		ratios := map[string]float64{}
 		for peer, ratio := range p.Ratios {
 			ratios[peer] = ratio.Median
 		}
-		r.rows[prefix+p.Name] = row{unit: p.Unit, values: p.Medians, ratios: ratios, environments: []environment{s.environment()}}
+		r.rows[p.Name] = row{unit: p.Unit, values: p.Medians, ratios: ratios, environments: []environment{s.environment()}}
 	}
 }
 

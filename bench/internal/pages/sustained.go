@@ -29,7 +29,7 @@ func sustainedLines(row, rateLabel, cpuLabel string) []line {
 	}
 }
 
-// formatMeasured omits the lines without results, because sustained rows are published one at a time.
+// formatMeasured omits the lines without results, because rows can be published one at a time.
 func (t table) formatMeasured(r *results) string {
 	t.lines = slices.DeleteFunc(slices.Clone(t.lines), func(l line) bool { return r.rows[l.name].values == nil })
 	if len(t.lines) == 0 {

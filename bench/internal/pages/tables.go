@@ -49,6 +49,17 @@ var performanceTables = []table{
 	}},
 }
 
+// waitsTable is on benchmarksPage.
+var waitsTable = table{"waits", []column{{mongostore, mongostore}}, false, []line{
+	{"wait/start", "`Start` in a transaction: from the commit to the first step"},
+	{"wait/publish", "`Publish` in a transaction: from the commit to the handler"},
+	{"wait/result", "from the end of a slow step until `Result` returns"},
+	{"wait/ask", "`Ask` while another branch is in a step"},
+	{"wait/cancel", "from `Cancel` to the end of an interruptible step"},
+	{"idle/1", "one idle engine"},
+	{"idle/50", "50 idle engines together"},
+}}
+
 // benchmarkTables are on benchmarksPage.
 var benchmarkTables = []table{
 	{"history", []column{{mongostore, "`flow`"}}, false, []line{

@@ -5,16 +5,18 @@ package flowload
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/bench/internal/harness"
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 	"github.com/execstore/mongostore/flow"
 )
@@ -34,6 +36,9 @@ type workflows struct {
 	oneChild                         *flow.Workflow[jobs.Payload, int]
 	sleeping                         *flow.Workflow[[]time.Duration, int]
 	timed                            *flow.Workflow[jobs.Payload, time.Time]
+	actions                          *flow.Workflow[jobs.Payload, int]
+	limitedStep                      *flow.Workflow[jobs.Payload, time.Time]
+	slow                             *flow.Workflow[slowStep, time.Time]
 }
 
 const limitName = "jobs"
@@ -57,6 +62,9 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	w.oneChild = flow.Register(w.engine, "one-child", w.runOneChild)
 	w.sleeping = flow.Register(w.engine, "sleeping", runSleepingSteps)
 	w.timed = flow.Register(w.engine, "timed", reportStepAfterSignal)
+	w.actions = registerThreeActions(w.engine)
+	w.limitedStep = flow.Register(w.engine, "limited-step", reportLimitedStep)
+	w.slow = flow.Register(w.engine, "slow", runSlowStep)
 	return w, w.engine.Setup(ctx)
 }
 
@@ -115,10 +123,38 @@ func expectResult(ctx context.Context, handle *flow.Handle[int], want int) error
 	return err
 }
 
+var succeeded = bson.M{"status": "DONE"}
+
+func (w *workflows) CountSucceeded(ctx context.Context) (int64, error) {
+	return w.db.Collection("flow_executions").CountDocuments(ctx, succeeded)
+}
+
+// CountStored calls Describe, because revisions store checkpoints in different places.
 func (w *workflows) CountStored(ctx context.Context) (runs, checkpoints int64, err error) {
-	runs, runsErr := w.db.Collection("flow_executions").CountDocuments(ctx, bson.M{"status": "DONE"})
-	checkpoints, err = w.db.Collection("flow_checkpoints").CountDocuments(ctx, bson.M{"kind": "result"})
-	return runs, checkpoints, errors.Join(runsErr, err)
+	cursor, err := w.db.Collection("flow_executions").Find(ctx, succeeded, options.Find().SetProjection(bson.M{"_id": 1}))
+	if err != nil {
+		return 0, 0, err
+	}
+	var found []struct {
+		ID string `bson:"_id"`
+	}
+	if err := cursor.All(ctx, &found); err != nil {
+		return 0, 0, err
+	}
+	var results atomic.Int64
+	err = harness.RunConcurrently(ctx, jobs.Concurrency, len(found), func(ctx context.Context, _, i int) error {
+		run, err := w.engine.Describe(ctx, found[i].ID)
+		if err != nil {
+			return err
+		}
+		for _, c := range run.Checkpoints {
+			if c.Kind == "result" {
+				results.Add(1)
+			}
+		}
+		return nil
+	})
+	return int64(len(found)), results.Load(), err
 }
 
 func (w *workflows) Stop() {

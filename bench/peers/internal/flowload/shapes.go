@@ -40,6 +40,45 @@ func (w *workflows) RunWithChild(ctx context.Context) (int, error) {
 	return handle.Result(ctx)
 }
 
+const actionsPerRun = 3
+
+func registerThreeActions(e *flow.Engine) *flow.Workflow[jobs.Payload, int] {
+	book := flow.RegisterAction(e, "book",
+		func(_ context.Context, input jobs.Payload) (jobs.Payload, error) { return input, nil },
+		func(context.Context, jobs.Payload, jobs.Payload) error { return nil })
+	return flow.Register(e, "actions", func(c *flow.Context, input jobs.Payload) (done int, err error) {
+		for i := range actionsPerRun {
+			if _, err := book.Do(c, strconv.Itoa(i), input); err != nil {
+				return done, err
+			}
+			done++
+		}
+		return done, nil
+	})
+}
+
+func (w *workflows) RunActions(ctx context.Context) error {
+	handle, err := w.actions.Start(ctx, rand.Text(), jobs.SamplePayload)
+	if err != nil {
+		return err
+	}
+	return expectResult(ctx, handle, actionsPerRun)
+}
+
+func reportLimitedStep(c *flow.Context, _ jobs.Payload) (time.Time, error) {
+	return flow.Step(c, "clock", jobs.ReadClock, flow.StepOptions{Ticket: flow.Ticket{Limit: limitName}})
+}
+
+func (w *workflows) TimeLimitedStep(ctx context.Context) (time.Duration, error) {
+	handle, err := w.limitedStep.Start(ctx, rand.Text(), jobs.SamplePayload)
+	if err != nil {
+		return 0, err
+	}
+	started := time.Now()
+	stepStart, err := handle.Result(ctx)
+	return stepStart.Sub(started), err
+}
+
 func reportStepAfterSignal(c *flow.Context, _ jobs.Payload) (time.Time, error) {
 	if _, err := flow.WaitForSignal[jobs.Payload](c, signalName, 0); err != nil {
 		return time.Time{}, err

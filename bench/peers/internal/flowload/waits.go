@@ -60,10 +60,12 @@ func (w *workflows) signalAndExpect(id string, handle *flow.Handle[int], want in
 	}
 }
 
+func double(n int) int { return 2 * n }
+
 func answerForever(c *flow.Context, stepTime time.Duration) (int, error) {
 	sleep := func(context.Context) (int, error) { time.Sleep(stepTime); return 0, nil }
 	for i := 0; ; i++ {
-		err := flow.Answer(c, requestName, 0, func(n int) int { return 2 * n })
+		err := flow.Answer(c, requestName, 0, double)
 		if err == nil && stepTime > 0 {
 			_, err = flow.Step(c, strconv.Itoa(i), sleep)
 		}
@@ -80,14 +82,18 @@ func (w *workflows) StartAnswering(ctx context.Context, stepTime time.Duration) 
 		return nil, err
 	}
 	return func(ctx context.Context) error {
-		var reply int
 		sent++
-		err := w.engine.Ask(ctx, id, requestName, sent, rand.Text(), &reply)
-		if err == nil && reply != 2*sent {
-			err = fmt.Errorf("a run replied %d, want %d", reply, 2*sent)
-		}
-		return err
+		return w.askToDouble(ctx, id, sent)
 	}, w.waitUntilSuspended(ctx, id)
+}
+
+func (w *workflows) askToDouble(ctx context.Context, id string, n int) error {
+	var reply int
+	err := w.engine.Ask(ctx, id, requestName, n, rand.Text(), &reply)
+	if err == nil && reply != double(n) {
+		err = fmt.Errorf("a run replied %d, want %d", reply, double(n))
+	}
+	return err
 }
 
 // waitUntilSuspended also waits until the run exists.

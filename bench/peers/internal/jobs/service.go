@@ -1,6 +1,9 @@
 package jobs
 
-import "context"
+import (
+	"context"
+	"time"
+)
 
 // Services is the interface of an engine under sustained load.
 type Services interface {
@@ -16,6 +19,8 @@ type Service struct {
 	Submit func(ctx context.Context) error
 	// SubmitWithNewKey is like Submit, with a new ordering key if the engine has keys. Only an outbox service has it.
 	SubmitWithNewKey func(ctx context.Context) error
+	// SubmitInDriverTransaction is like Submit, with InDriverTransaction. Only mongostore's outbox service has it.
+	SubmitInDriverTransaction func(ctx context.Context) (commitStart time.Time, err error)
 	// Fill stores n jobs as quickly as possible. An outbox service need not have it.
 	Fill func(ctx context.Context, n int) error
 	// StartWorker starts a worker that calls started and then finished for each job. Neither may block.

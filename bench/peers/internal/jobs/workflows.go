@@ -55,6 +55,8 @@ type LimitedQueue interface {
 	EnqueueLimited(ctx context.Context) error
 	// Launch begins to execute workflows, until Stop is called.
 	Launch(ctx context.Context) error
+	// CountSucceeded returns the number of successful workflows. Unlike CountStored, it is cheap enough to be measured.
+	CountSucceeded(ctx context.Context) (int64, error)
 	// CountStored is as in Workflows.
 	CountStored(ctx context.Context) (workflows, checkpoints int64, err error)
 }
@@ -74,11 +76,28 @@ type FlowSettings struct {
 // Call is a call on a run that an earlier method has prepared. It checks its own result.
 type Call = func(context.Context) error
 
+// Delays has methods that each execute one run, and return a delay within it.
+type Delays interface {
+	// TimeLimitedStep returns the time from the return of Start to a step that needs a slot. It requires FlowSettings.LimitedStep.
+	TimeLimitedStep(ctx context.Context) (time.Duration, error)
+	// TimeStartInTransaction starts a run with InDriverTransaction, and returns the time from the commit to the run's step.
+	TimeStartInTransaction(ctx context.Context) (time.Duration, error)
+	// TimeResult returns the time from the end of a run's only step until Result returns.
+	TimeResult(ctx context.Context, stepTime time.Duration) (time.Duration, error)
+	// TimeAsk returns the duration of Ask, which it calls when another branch of the run has been in a step for the given time.
+	TimeAsk(ctx context.Context, after time.Duration) (time.Duration, error)
+	// TimeCancel returns the time from the call of Cancel to the end of an interruptible step, which has executed for the given time.
+	TimeCancel(ctx context.Context, after time.Duration) (time.Duration, error)
+}
+
 // Flow is package flow of any revision. Until Launch is called, it only starts runs and waits for them, as a web server does.
 type Flow interface {
 	LocalWorkflows
 	RemoteWorkflows
 	LimitedQueue
+	Delays
+	// RunActions starts a run of three actions, and waits for its result.
+	RunActions(ctx context.Context) error
 	// StartWaiting starts a run and returns when the run is suspended in WaitForSignal. The function finish sends the
 	// signal and waits for the run's result.
 	StartWaiting(ctx context.Context) (finish Call, err error)

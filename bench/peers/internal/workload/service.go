@@ -3,9 +3,11 @@ package workload
 import (
 	"context"
 	"crypto/rand"
+	"time"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
+	"github.com/execstore/mongostore/outbox"
 )
 
 var _ jobs.Services = (*engine)(nil)
@@ -29,7 +31,12 @@ func (o *engine) OpenOutboxService(ctx context.Context) (jobs.Service, error) {
 	return jobs.Service{
 		Submit:           func(ctx context.Context) error { return publishEvent(ctx, store, bus) },
 		SubmitWithNewKey: func(ctx context.Context) error { return publishWithKey(ctx, store, bus, rand.Text()) },
-		StartWorker:      o.startBus,
+		SubmitInDriverTransaction: func(ctx context.Context) (time.Time, error) {
+			return jobs.InDriverTransaction(ctx, o.db.Client(), func(ctx context.Context) error {
+				return bus.Publish(ctx, outbox.PublishOptions{}, event{jobs.SamplePayload})
+			})
+		},
+		StartWorker: o.startBus,
 		CountUnfinished: func(ctx context.Context) (int, error) {
 			stats, err := store.Stats(ctx)
 			return int(stats.Pending + stats.Waiting + stats.Processing + stats.Dead), err
