@@ -65,6 +65,7 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendO
 	if err != nil {
 		return err
 	}
+	onError := s.useKeys(ctx, entries)
 	known := handlerIDsByEventID{}
 	if !opts.hasNewIDs {
 		known, err = s.prefetchStoredEvents(ctx, entries)
@@ -73,6 +74,7 @@ func (s *Store) appendMessages(ctx context.Context, msgs []Message, opts appendO
 		n := countMessagesFittingInBatch(entries)
 		err = s.appendBatch(ctx, entries[:n], known, now)
 		if err != nil && !errors.Is(err, mongostore.ErrInvalid) { // invalid input leaves nothing written
+			onError(err)
 			return s.preventCommit(ctx, wrapErr("append", withConflictingKeys(err, entries[:n])))
 		}
 		entries = entries[n:]

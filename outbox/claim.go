@@ -212,12 +212,22 @@ func (c *claimOperation) claimOnePageOfDeliveries(ctx context.Context, skip, siz
 	if err != nil || len(candidates) == 0 {
 		return p, err
 	}
+	return c.leaseAndCollect(ctx, p, candidates, now, func(token string) (int64, error) {
+		defer unreserve()
+		return c.leaseSelectedDeliveries(ctx, candidates, now, token)
+	})
+}
+
+// leaseAndCollect calls the function lease, which leases the candidates with the given token. It then adds those that can run now to
+// the claim's result, and releases the others.
+func (c *claimOperation) leaseAndCollect(
+	ctx context.Context, p claimPageResult, candidates []storedDelivery, now time.Time, lease func(token string) (numLeased int64, err error),
+) (claimPageResult, error) {
 	token := newLeaseToken(now)
 	overdue := time.AfterFunc(runner.ConfirmWithin(c.opts.LeaseFor), func() { c.releaseUnusedLeases(ctx, candidates, now, token) })
 	pauses := wait.StartAsync(func() (pausesByHandler, error) { return c.currentPauses(ctx) })
-	numLeased, leaseErr := c.leaseSelectedDeliveries(ctx, candidates, now, token)
-	unreserve()
-	p, err = c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr, pauses)
+	numLeased, leaseErr := lease(token)
+	p, err := c.collectLeasedDeliveries(ctx, p, candidates, now, token, leaseErr, pauses)
 	if !overdue.Stop() {
 		c.claimedDeliveries = slices.DeleteFunc(c.claimedDeliveries, func(d *Delivery) bool { return d.Token == token })
 		err = cmp.Or(err, context.DeadlineExceeded)
@@ -332,9 +342,12 @@ func (c *claimOperation) leaseSelectedDeliveries(
 func (c *claimOperation) leaseIfDue(
 	ctx context.Context, refs []deliveryRef, now time.Time, token string, precedingUpdates ...mongo.WriteModel,
 ) (matched int64, err error) {
+	return c.updateDeliveriesInSteps(ctx, precedingUpdates, c.updateEach(refs, kv("due_at", kv("$lte", now)), c.leaseUpdate(token)))
+}
+
+func (c *claimOperation) leaseUpdate(token string) bson.D {
 	until := c.now().Add(c.opts.LeaseFor).Truncate(time.Millisecond)
-	return c.updateDeliveriesInSteps(ctx, precedingUpdates, c.updateEach(refs, kv("due_at", kv("$lte", now)),
-		kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))))
+	return kv("$set", kv("status", statusProcessing, "token", token, "due_at", until), "$inc", kv("attempts", int64(1)))
 }
 
 // leasedDelivery is a delivery that the current claim has leased but not yet returned.

@@ -55,6 +55,7 @@ type txnRetries struct {
 	overload      mongox.Backoff
 	firstFailedAt time.Time // by Config.Clock
 	hasWarned     bool
+	turns         txnTurns
 }
 
 // awaitNextTry waits before the next try. The last try ran for the duration took, and failed with the error cause.
@@ -63,7 +64,7 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 	delay := conflictBackoff(r.tries)
 	now := r.store.now()
 	r.tries++
-	r.firstFailedAt = cmp.Or(r.firstFailedAt, now)
+	r.firstFailedAt = cmp.Or(r.firstFailedAt, now.Add(-r.turns.waited)) // a wait for a turn has replaced conflicts
 	isLasting := now.Sub(r.firstFailedAt) >= lastingConflictThreshold
 	if isWriteConflict(cause) && isLasting && !r.hasWarned {
 		r.hasWarned = true
@@ -87,6 +88,10 @@ func (r *txnRetries) awaitNextTry(ctx context.Context, cause error, took time.Du
 		}
 	}
 	if !r.overload.Wait(ctx, cause, delay) {
+		return errors.Join(ctx.Err(), cause)
+	}
+	r.awaitTurnForNextTry(ctx)
+	if ctx.Err() != nil {
 		return errors.Join(ctx.Err(), cause)
 	}
 	return nil

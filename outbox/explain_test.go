@@ -165,6 +165,20 @@ func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
 			_, err := s.Purge(ctx, outbox.PurgeOptions{CompletedBefore: b.clock.Now().Add(-4900 * time.Minute), DeadBefore: b.clock.Now().Add(-4900 * time.Minute), Batch: 100})
 			return err
 		}},
+		{"Handover", 6000, func() error { // a bus also sweeps
+			all := msgs("chain", "chain", 3, "chained")
+			for i := range all {
+				all[i].Type = "placed"
+				all[i].Payload = placed{}
+			}
+			b.append(t, all...)
+			var seen recorder
+			bus := newBusOn(t, s, outbox.BusConfig{Observe: seen.observe, PurgeEvery: -1})
+			subscribe(t, bus, "chained", noopHandler[placed], outbox.SubscribeOptions{})
+			defer startBus(t, bus)()
+			eventually(t, func() bool { return len(seen.eventsOf("delivered")) == len(all) }, "the events are delivered")
+			return nil
+		}},
 		{"Record, publish and retire", 60, func() error {
 			bus := newBusOn(t, s, outbox.BusConfig{})
 			subscribe(t, bus, "fax", noopHandler[placed], outbox.SubscribeOptions{})
@@ -238,7 +252,7 @@ func checkQueryPlans(t *testing.T, opts *options.ClientOptions) {
 		require.NoError(t, call.do(), call.name)
 		for _, c := range sent.Commands() {
 			switch c.Name {
-			case "insert", "commitTransaction", "abortTransaction", "getMore":
+			case "insert", "commitTransaction", "abortTransaction", "getMore", "listIndexes":
 				continue
 			}
 			for _, statement := range splitStatements(t, c) {

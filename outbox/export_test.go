@@ -91,3 +91,10 @@ func (s *Store) SkipRetirementDelay() { s.retirementDelay = 0 }
 
 // StartSession starts a session on the store's client.
 func (s *Store) StartSession() (*mongo.Session, error) { return s.client.StartSession() }
+
+// KeysInUse returns the number of keys for which transactions would wait.
+func (s *Store) KeysInUse() int {
+	s.keyTurns.mu.Lock()
+	defer s.keyTurns.mu.Unlock()
+	return len(s.keyTurns.byKey)
+}

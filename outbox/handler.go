@@ -42,12 +42,17 @@ func (sub *subscription) ClaimLeases(ctx context.Context, demand runner.Demand) 
 		sub.bus.store.pool.RecordBacklog()
 	}
 	for _, d := range ds {
-		if d.claimedFromExpiredLease {
-			sub.bus.rateLimitedLog.Info("outbox: took over expired lease from a crashed or hung process", "delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
-		}
-		sub.bus.notifyObserver("claimed", d, 0, nil)
+		sub.reportClaimed(d)
 	}
 	return ds, more, err
+}
+
+func (sub *subscription) reportClaimed(d *Delivery) {
+	if d.claimedFromExpiredLease {
+		sub.bus.rateLimitedLog.Info("outbox: took over expired lease from a crashed or hung process",
+			"delivery", d.ID, "attempt", d.Attempt, "since", d.StuckSince)
+	}
+	sub.bus.notifyObserver("claimed", d, 0, nil)
 }
 
 // ClaimOne ignores the requested ID and calls ClaimLeases, because per-key ordering decides which delivery is next.
@@ -374,12 +379,35 @@ type queuedFinishRequest struct {
 	onResult    func(err error)
 }
 
-// sendFinishBatch completes or dead-letters deliveries in one command, and wakes handlers that this unblocks.
+func finishRequestsOf(batch []queuedFinishRequest) []finishRequest {
+	return mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest })
+}
+
+// sendFinishBatch completes or dead-letters deliveries in one command. It hands the deliveries that this unblocks to workers, or
+// wakes their handlers.
 func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
+	now := b.store.now()
+	if planned := b.planHandovers(batch, now); len(planned) > 0 {
+		b.finishAndHandOver(batch, planned, now)
+		return
+	}
+	reportFinishResults(batch, b.finishWithRetries(batch))
+	for _, item := range batch {
+		if item.delivery.successorID != "" {
+			item.sub.runner.Wake("")
+		}
+	}
+}
+
+func (b *Bus) finishWithRetries(batch []queuedFinishRequest) error {
 	last := batch[len(batch)-1]
-	err := b.retryOutcomeWrite(last.shutdownCtx, last.sub.runner.RetryPeriod(), defaultOpTimeout, func(ctx context.Context) error {
-		return b.store.finishDeliveries(ctx, mapSlice(batch, func(item queuedFinishRequest) finishRequest { return item.finishRequest }))
+	return b.retryOutcomeWrite(last.shutdownCtx, last.sub.runner.RetryPeriod(), defaultOpTimeout, func(ctx context.Context) error {
+		return b.store.finishDeliveries(ctx, finishRequestsOf(batch))
 	})
+}
+
+// reportFinishResults passes each delivery its own result. err is the result of the whole batch.
+func reportFinishResults(batch []queuedFinishRequest, err error) {
 	lostIDs := map[string]bool{}
 	if lost, ok := errors.AsType[*mongostore.LeaseLostError](err); ok {
 		lostIDs = setOf(lost.IDs)
@@ -393,9 +421,6 @@ func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
 			item.onResult(leaseLostError(item.delivery.ID))
 		default:
 			item.onResult(nil)
-		}
-		if item.delivery.successorID != "" {
-			item.sub.runner.Wake("")
 		}
 	}
 }

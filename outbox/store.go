@@ -68,6 +68,7 @@ type Store struct {
 	claimScans             claimScanStartTimes
 	lastClaimLostRace      atomic.Bool  // another process leased deliveries that the last claim had selected
 	txnsAwaitingRetry      atomic.Int64 // transactions that are backing off after a write conflict
+	keyTurns               keyTurns
 	stallRepair            stallRepairState
 	runningSubscriptions   sync.Map // set of *subscription whose handlers are running in this process
 	handlerRecords         sharedRead[[]handlerRecord]

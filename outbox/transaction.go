@@ -78,7 +78,8 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 	if err := s.requireTransactionSupport(ctx); err != nil {
 		return wrapErr("transaction", err)
 	}
-	shared := &txnSession{store: s}
+	shared := &txnSession{store: s, retries: retries}
+	defer shared.retries.turns.leaveAll()
 	defer shared.endSession(ctx)
 	for ctx.Err() == nil {
 		txn := newTxnAttempt(shared)
@@ -91,7 +92,7 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 		case !retry:
 			return err
 		default:
-			if err := retries.awaitNextTry(ctx, err, time.Since(began)); err != nil {
+			if err := shared.retries.awaitNextTry(ctx, err, time.Since(began)); err != nil {
 				return err
 			}
 		}
@@ -102,6 +103,7 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 // txnSession is the state shared by all attempts of one transaction.
 type txnSession struct {
 	store                    *Store
+	retries                  txnRetries
 	session                  *mongo.Session
 	commitTimeout            time.Duration // limits the next commit attempt
 	consecutiveNetworkErrors int           // consecutive attempts that failed with a network error, on this client or another one that the callback uses
@@ -173,6 +175,7 @@ func txnAttemptFromContext(ctx context.Context, s *Store) *txnAttempt {
 // runAndCommit calls fn and commits the transaction. retry reports whether another attempt may succeed.
 func (txn *txnAttempt) runAndCommit(ctx context.Context, fn func(ctx context.Context) error) (retry bool, err error) {
 	began := time.Now()
+	defer txn.retries.turns.leaveAll()
 	if err := txn.startTransaction(ctx); err != nil {
 		return false, wrapErr("start transaction", err)
 	}

@@ -26,7 +26,7 @@ const (
 // After AbortOnServer, the driver still considers the transaction open. Later commands in the session therefore fail,
 // instead of running outside the transaction.
 func AbortOnServer(ctx context.Context, sess *mongo.Session, w any) (isResent bool, _ error) {
-	if isStarting(sess) {
+	if IsStarting(sess) {
 		return false, nil
 	}
 	command := bson.D{{Key: "abortTransaction", Value: 1}, {Key: "writeConcern", Value: bson.D{{Key: "w", Value: w}}}}
@@ -63,9 +63,9 @@ func resendUntilReply(ctx context.Context, client *mongo.Client, command bson.D)
 	}
 }
 
-// isStarting reports whether the session's transaction has sent no command. The driver has no getter, so a private field is read by
-// reflection. If the driver lacks that field, the result is false, which costs only an abort that the server rejects.
-func isStarting(sess *mongo.Session) bool {
+// IsStarting reports whether the session's transaction has sent no command. The driver has no getter, so a private field is read by
+// reflection. If the driver lacks that field, the result is false, which must only cost the caller time.
+func IsStarting(sess *mongo.Session) bool {
 	client := reflect.Indirect(reflect.ValueOf(sess).Elem().FieldByName("clientSession"))
 	if client.Kind() != reflect.Struct {
 		return false
