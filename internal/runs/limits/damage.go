@@ -18,7 +18,7 @@ import (
 // damaged run, because a retry would fail again. needsPass reports that the run no longer waits, so a new pass can assign its slot to
 // another ticket.
 //
-// Other errors are returned without %w. Otherwise passLoop.run would mistake an ErrConflict on the run for a conflict on the limit.
+// Other errors are returned without %w. Otherwise a passLoop would mistake an ErrConflict on the run for a conflict on the limit.
 func (loop *passLoop) handleRunUpdateError(ctx context.Context, run string, err error) (needsPass bool, _ error) {
 	var damage *mongostore.DamagedError
 	switch {

@@ -13,11 +13,12 @@
 //     each unit of the ticket's cost.
 //   - A pass drops the holders whose tickets are gone, chooses waiting tickets for the free slots, commits the limit, and only then
 //     admits those tickets. Begin reading at admissionPass.run.
-//   - A nudge is a request for a pass.
+//   - A nudge is a request for a pass. A process whose Server is running performs that pass itself; see direct.go. Otherwise the nudge is
+//     stored, and any Server takes the lease on the limit and performs the pass.
 //   - A large limit is split: it keeps most holders and starts in records, which are further documents. See split.go.
 //
 // Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
-// a nudge or the lease on a limit is lost.
+// a nudge is lost, and need no lease.
 //
 // The limits have a store and a relay of their own, so a pass never waits for the workers that execute runs.
 //

@@ -18,8 +18,9 @@ const (
 	nudgeDelayForTransaction = 100 * time.Millisecond
 )
 
-// nudger sends nudges, which are requests for a pass, in the background, and combines those for the same limit. A lost nudge only delays
-// tickets until a Server next polls. A nudger is safe for concurrent use.
+// nudger sends nudges, which are requests for a pass, in the background, and combines those for the same limit. A nudge goes to a Server of
+// this process if possible, and otherwise to the database. A lost nudge only delays tickets until a Server next polls. A nudger is safe for
+// concurrent use.
 type nudger struct {
 	sendNudge func(limit string) // makes the limit's timer due in the database, so that a Server starts a pass
 
@@ -27,6 +28,7 @@ type nudger struct {
 	stateByLimit  map[string]*nudgeState
 	sendListeners map[chan struct{}]bool // each channel is signalled after each call of sendNudge
 	runningTasks  map[*delayedTask]bool
+	directPassers []*directPasser // one for each Server of this process whose Run is in progress
 }
 
 type nudgeState struct {
@@ -35,6 +37,8 @@ type nudgeState struct {
 	released          []holder     // the holders whose tickets this process has removed since the last call of takeReleased
 	lastSentAt        time.Time
 	interceptedNudges chan struct{} // receives the nudges while this process performs the limit's passes; otherwise nil
+
+	directPassesResumeAt time.Time // until then, nudges are stored
 }
 
 // delayedTask is a goroutine that sends a nudge after a delay.
@@ -90,6 +94,14 @@ func (n *nudger) takeReleased(limit string) (released []holder) {
 	return released
 }
 
+// restoreReleased undoes takeReleased, for a pass that may not have freed the slots of these holders.
+func (n *nudger) restoreReleased(limit string, released []holder) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	s := n.stateOfLimitLocked(limit)
+	s.released = append(s.released, released...)
+}
+
 // scheduleNudge returns the task that will send the nudge to the database, or nil if the nudge went straight to a passLoop of this process.
 func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	n.mu.Lock()
@@ -97,6 +109,9 @@ func (n *nudger) scheduleNudge(limit string) *delayedTask {
 	s := n.stateOfLimitLocked(limit)
 	if s.interceptedNudges != nil {
 		wait.TrySend(s.interceptedNudges, struct{}{})
+		return nil
+	}
+	if n.tryStartDirectPassLocked(limit, s) {
 		return nil
 	}
 	previous := s.latestSend
@@ -176,12 +191,16 @@ func (n *nudger) Flush(ctx context.Context) error {
 }
 
 // interceptNudges delivers this process's nudges for a limit to the returned channel instead of the database, until stop is called. If a
-// nudge is still in the channel, stop sends that nudge to the database. Otherwise the nudge would be lost, and waiting tickets would get no
+// nudge is still in the channel, stop repeats that nudge. Otherwise the nudge would be lost, and waiting tickets would get no
 // pass until a Server next polls.
 func (n *nudger) interceptNudges(limit string) (nudged <-chan struct{}, stop func()) {
-	own := make(chan struct{}, maxAdmissionsPerPass)
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	return n.interceptNudgesLocked(limit)
+}
+
+func (n *nudger) interceptNudgesLocked(limit string) (nudged <-chan struct{}, stop func()) {
+	own := make(chan struct{}, maxAdmissionsPerPass)
 	s := n.stateOfLimitLocked(limit)
 	s.interceptedNudges = own
 	return own, func() {

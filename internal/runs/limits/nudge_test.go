@@ -159,3 +159,59 @@ func TestListenerIsSignalledAfterASend(t *testing.T) {
 		require.Empty(t, sent)
 	})
 }
+
+func TestDirectPassReplacesStoredNudgesUntilItFails(t *testing.T) {
+	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
+		started := make(chan string, 10)
+		outcomes := make(chan error)
+		defer n.passDirectly(func(limit string, _ <-chan struct{}) error {
+			started <- limit
+			return <-outcomes
+		})()
+
+		n.Nudge("a")
+		n.Nudge("a") // the first pass does not receive it, so a second one follows
+		require.NoError(t, n.Flush(t.Context()))
+		outcomes <- nil
+		outcomes <- errNeedsLease
+		require.Equal(t, []string{"a at 0s"}, n.takeAfter(directPassPause/2))
+
+		n.Nudge("a")
+		n.Nudge("b")
+		outcomes <- nil
+		require.Equal(t, []string{"a at 500ms"}, n.takeAfter(directPassPause/2))
+
+		n.Nudge("a")
+		outcomes <- nil
+		require.Empty(t, n.takeAfter(time.Hour))
+		require.Equal(t, []string{"a", "a", "b", "a"}, []string{<-started, <-started, <-started, <-started})
+	})
+}
+
+func TestEndOfDirectPassesWaitsForThemAndStoresTheRemainingNudge(t *testing.T) {
+	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
+		stop := n.passDirectly(func(string, <-chan struct{}) error {
+			time.Sleep(time.Second)
+			return nil
+		})
+		n.Nudge("a")
+		n.Nudge("a")
+
+		stop()
+
+		require.NoError(t, n.Flush(t.Context()))
+		require.Equal(t, []string{"a at 1s"}, n.sent)
+	})
+}
+
+func TestDirectPassesContinueOnAnotherServerOfTheProcess(t *testing.T) {
+	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
+		servers := make(chan string, 1)
+		defer n.passDirectly(func(string, <-chan struct{}) error { servers <- "running"; return nil })()
+		n.passDirectly(func(string, <-chan struct{}) error { servers <- "stopped"; return nil })()
+
+		n.Nudge("a")
+
+		require.Equal(t, "running", <-servers)
+	})
+}

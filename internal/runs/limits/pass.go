@@ -31,6 +31,7 @@ type admissionPass struct {
 	*passLoop
 	limit                  *limitState
 	ticketsInFlightAtStart map[string]bool // the IDs of the tickets that earlier passes were still admitting when this one began
+	released               []holder        // the holders whose tickets this process had removed when this pass began
 	now                    time.Time
 	records                recordStore
 	wereFull               fullKeys

@@ -13,11 +13,12 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 )
 
-// passLoop performs one pass after another on a limit, while a Server holds the lease on that limit.
+// passLoop performs one pass after another on a limit, for as long as there is work.
 type passLoop struct {
 	*Server
 	limitName   string
 	localNudges <-chan struct{}
+	hasLease    bool // false for direct passes
 
 	recentAdmissions    admissionTimes
 	admissionGoroutines sync.WaitGroup
@@ -29,8 +30,8 @@ type passLoop struct {
 }
 
 const (
-	// maxWaitForNextNudge is how long a passLoop of Server.Run keeps its lease after a pass. During that time, a nudge from the same
-	// process starts the next pass without a write to the database.
+	// maxWaitForNextNudge is how long a passLoop of Server.Run continues after a pass. During that time, a nudge from the same
+	// process starts the next pass without a new lease or a load of the limit.
 	maxWaitForNextNudge = 20 * time.Millisecond
 	// maxWaitForAdmissions is how long the next pass waits for earlier admissions to end. Without this bound, one run that a transaction
 	// has locked would delay all other tickets of the limit.
@@ -40,31 +41,62 @@ const (
 	maxWaitToBatchNudges = 15 * time.Millisecond
 )
 
+// errNeedsLease ends the direct passes of a split limit. Its passes write records before their commit, so competing ones would waste much.
+var errNeedsLease = errors.New("flow: the passes of a split limit need its lease")
+
 // handleTimer runs a passLoop for the limit whose timer is due. If another process nudges the limit in the meantime, the timer stays due,
 // and the relay calls handleTimer again.
 func (s *Server) handleTimer(ctx context.Context, timer mongostore.Timer) error {
 	nudged, stop := s.limits.interceptNudges(timer.ExecutionID)
 	defer stop()
-	loop := &passLoop{
-		Server: s, limitName: timer.ExecutionID, localNudges: nudged,
-		allAdmissionsDone: make(chan struct{}, 1), ticketsInFlight: map[string]bool{},
-	}
-	err := loop.run(mongox.InLibrary(ctx))
-	loop.admissionGoroutines.Wait()
+	loop := s.newPassLoop(timer.ExecutionID, nudged)
+	loop.hasLease = true
+	err := loop.run(ctx)
 	if errors.Is(err, mongostore.ErrNotFound) || s.reportIfDamaged(err) {
 		return nil
 	}
+	return err
+}
+
+// beginDirectPasses makes this Server perform the passes for the nudges of its process, until end is called. Like the relay, end gives the
+// passes in progress stopTimeout to finish, and then cancels them.
+func (s *Server) beginDirectPasses(ctx context.Context) (end func()) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	passCtx := wait.WithLimit(ctx, ctx)
+	stop := s.limits.passDirectly(func(limit string, nudged <-chan struct{}) error { return s.newPassLoop(limit, nudged).run(passCtx) })
+	return func() {
+		defer cancel()
+		defer time.AfterFunc(stopTimeout, cancel).Stop()
+		stop()
+	}
+}
+
+func (s *Server) newPassLoop(limit string, nudged <-chan struct{}) *passLoop {
+	return &passLoop{
+		Server: s, limitName: limit, localNudges: nudged, allAdmissionsDone: make(chan struct{}, 1), ticketsInFlight: map[string]bool{},
+	}
+}
+
+// run performs passes until there is no more work, and waits for their admissions.
+func (loop *passLoop) run(ctx context.Context) error {
+	err := loop.repeatPasses(mongox.InLibrary(ctx))
+	loop.admissionGoroutines.Wait()
 	return cmp.Or(err, loop.firstAdmissionErr)
 }
 
-func (loop *passLoop) run(ctx context.Context) error {
+func (loop *passLoop) repeatPasses(ctx context.Context) error {
 	for l := (*limitState)(nil); ; {
 		p, err := loop.runPass(ctx, l)
+		// A pass that has neither loaded nor committed the limit cannot know whether another process has changed it.
+		wasCurrent := l == nil || p.isLimitCommitted
+		if err != nil || !wasCurrent {
+			loop.limits.restoreReleased(loop.limitName, p.released)
+		}
 		switch {
-		case errors.Is(err, mongostore.ErrConflict):
+		case errors.Is(err, mongostore.ErrConflict) && loop.hasLease:
 		case err != nil:
 			return err
-		case !p.needsImmediateRepeat && !loop.waitForMoreWork(p):
+		case !p.needsImmediateRepeat && !loop.waitForMoreWork(p) && wasCurrent:
 			return nil
 		}
 		select {
@@ -89,8 +121,13 @@ func (loop *passLoop) runPass(ctx context.Context, l *limitState) (p *admissionP
 	p = &admissionPass{passLoop: loop, limit: l, ticketsInFlightAtStart: maps.Clone(loop.ticketsInFlight)}
 	err = loop.firstAdmissionErr
 	loop.mu.Unlock()
+	// Take the releases before the load. If the limit is not split then, their holders can no longer move to records.
+	p.released = loop.limits.takeReleased(loop.limitName)
 	if err == nil && l == nil {
 		p.limit, err = loop.limits.loadLimit(ctx, loop.limitName)
+	}
+	if err == nil && p.limit.IsSplit && !loop.hasLease {
+		err = errNeedsLease
 	}
 	if err != nil || p.limit.Declared == nil {
 		return p, err

@@ -45,6 +45,7 @@ const (
 	// DefaultLeaseFor is short, because a limit admits nothing for up to this long if a process crashes during a pass.
 	DefaultLeaseFor  = 5 * time.Second
 	defaultPollEvery = 5 * time.Second
+	stopTimeout      = time.Second // how long a pass may continue after the context of Run has ended
 	// listLimitsInterval is how often Run lists the stored limits, to find those that other engines have declared. Run then also nudges
 	// each limit that has holders, in case a run has finished and its nudge was lost.
 	listLimitsInterval = 30 * time.Second
@@ -58,7 +59,7 @@ func (s *Set) NewServer(runs Runs, declared map[string]Quotas, pollEvery, leaseF
 	}
 	handlers := mongostore.Handlers{Timer: srv.handleTimer, Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil }}
 	relay, err := s.limitStore.NewRelay(handlers, mongostore.RelayConfig{
-		Workers: 64, MaxAttempts: -1, PollEvery: pollEvery, StopTimeout: time.Second, StuckAfter: -1,
+		Workers: 64, MaxAttempts: -1, PollEvery: pollEvery, StopTimeout: stopTimeout, StuckAfter: -1,
 		LeaseFor: cmp.Or(leaseFor, DefaultLeaseFor),
 		Backoff:  func(attempt int) time.Duration { return min(time.Duration(attempt)*100*time.Millisecond, time.Second) },
 		Observe: func(e mongostore.RelayEvent) {
@@ -87,6 +88,7 @@ func (s *Server) Run(ctx context.Context) {
 		}
 	})
 	background.Go(func() { s.warnOfMissingIndexes(ctx) })
+	defer s.beginDirectPasses(ctx)()
 	for {
 		if err := s.pollLimits(ctx, time.Since(s.limitsListedAt) >= listLimitsInterval); err != nil && ctx.Err() == nil {
 			s.limits.log.Warn("flow: failed to check the limits; will retry", "error", err)

@@ -40,7 +40,7 @@ type sweepPosition struct {
 // slot would stay taken until a sweep finds it.
 func (p *admissionPass) reconcileRecords(ctx context.Context) (err error) {
 	l := p.limit
-	released := p.limits.takeReleased(p.limit.ID)
+	released := slices.Clone(p.released)
 	if l.Stamp == 0 { // the document is new or was rebuilt, and an earlier document of this limit may have left records
 		err = p.records.updateSplit(ctx)
 	}
