@@ -80,6 +80,7 @@ type Engine struct {
 	relay              *mongostore.Relay
 	transactions       *outbox.Store // used only to run transactions; it has no collections
 	waiters            runWaiters
+	sendTurns          sendTurns
 	loadsByRunID       sync.Map // the polls of Ask that are in flight
 	streams            *runlog.Streams
 	histories          runlog.HistoryCache

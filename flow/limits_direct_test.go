@@ -121,7 +121,7 @@ func TestDirectPassesOfTwoEnginesDoNotShareTheLastSlot(t *testing.T) {
 				onFast := registerSlotHolder(fast.Engine, &begun)
 				f.drain(fast.Engine)
 				stopSlow := slow.runPastFirstPoll()
-				stopFast := f.run(fast.Engine)
+				stopFast := fast.runPastFirstPoll()
 				isStalled, resume := slow.stallBefore("update "+limitsCollection, `"holders"`)
 				enqueue(f, onSlow, "low", "", 0)
 				f.awaitClosed(isStalled) // it has chosen "low", and is about to commit that

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"go.mongodb.org/mongo-driver/v2/mongo"
+
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/runs/runquery"
@@ -48,9 +50,21 @@ func (e *Engine) trySendSignal(ctx context.Context, id string, r *run, s signal,
 	})
 }
 
-// tryUpdateUnlessRepeated is like tryUpdateInto for a signal with the given name, whose key is opts.EventID. It skips the change only if
-// the run has had the key with that name. Most keys are new, and need no lookup of the name.
+// tryUpdateUnlessRepeated is like tryUpdateInto for a signal with the given name, whose key is opts.EventID. It first waits for its turn
+// among this engine's senders to the run. The caller confirms an end afterwards, so that no other sender waits for that.
 func (e *Engine) tryUpdateUnlessRepeated(
+	ctx context.Context, id string, r *run, name string, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
+) error {
+	send := func() error { return e.updateUnlessKeyHasName(ctx, id, r, name, opts, change) }
+	if mongo.SessionFromContext(ctx) != nil { // the sender that has the turn may be waiting for this transaction's lock on the run
+		return send()
+	}
+	return e.sendTurns.take(ctx, id, e.cfg.OpTimeout, send)
+}
+
+// updateUnlessKeyHasName skips the change only if the run has had the key opts.EventID with the given name. Most keys are new, and need no
+// lookup of the name.
+func (e *Engine) updateUnlessKeyHasName(
 	ctx context.Context, id string, r *run, name string, opts mongostore.UpdateOptions, change func(*run, *mongostore.Changes) error,
 ) error {
 	key := opts.EventID

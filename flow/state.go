@@ -117,7 +117,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	w, unregister := e.waiters.register(id, isAwaited)
 	defer unregister()
 	sent := new(run)
-	err = ignoreErrUnchanged(e.confirmIfEnded(ctx, id, func() error { return e.trySendRequest(ctx, w, sent, s, key) }))
+	err = ignoreErrUnchanged(e.confirmIfEnded(ctx, id, func() error { return e.trySendRequest(ctx, id, sent, s, key) }))
 	r := sent
 	if err == nil && sent.mayYetAnswer(name, key) {
 		load := func() (*run, error) { return e.loadShared(ctx, id) }
@@ -133,16 +133,9 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	return e.decodeStored(id, "reply", r.findRequest(name, key).Reply, reply)
 }
 
-// trySendRequest stores a request unless the run knows its key, and leaves the stored run in r. This engine sends one request at a time to
-// each run, because concurrent commits would conflict. The caller confirms an end afterwards, so that no other request waits for that.
-func (e *Engine) trySendRequest(ctx context.Context, w *runWaiter, r *run, s signal, key string) error {
-	select {
-	case w.sendTurn <- struct{}{}:
-		defer func() { <-w.sendTurn }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	err := e.trySendSignal(ctx, w.runID, r, s, key, func() error {
+// trySendRequest stores a request unless the run knows its key, and leaves the stored run in r. The caller must confirm an end.
+func (e *Engine) trySendRequest(ctx context.Context, id string, r *run, s signal, key string) error {
+	err := e.trySendSignal(ctx, id, r, s, key, func() error {
 		if r.findRequest(s.Name, key).Key != "" { // an older run may have forgotten the key of a request that it still has
 			return errUnchanged
 		}

@@ -384,7 +384,6 @@ type runWaiter struct {
 	runID     string
 	isAwaited func(*run) bool
 	committed chan *run
-	sendTurn  chan struct{} // shared by the waiters of a run; it holds a value while one of them sends a request
 }
 
 type runWaiters struct {
@@ -393,11 +392,10 @@ type runWaiters struct {
 }
 
 func (all *runWaiters) register(id string, isAwaited func(*run) bool) (w *runWaiter, unregister func()) {
-	w = &runWaiter{runID: id, isAwaited: isAwaited, committed: make(chan *run, 1), sendTurn: make(chan struct{}, 1)}
+	w = &runWaiter{runID: id, isAwaited: isAwaited, committed: make(chan *run, 1)}
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.byID = withKey(all.byID, id, append(all.byID[id], w))
-	w.sendTurn = all.byID[id][0].sendTurn
 	return w, func() {
 		all.mu.Lock()
 		defer all.mu.Unlock()
