@@ -266,13 +266,8 @@ func (s *Store) claimPageOfDueExecutions(ctx context.Context, c *claimRequest, q
 	return p, err
 }
 
-// findDueExecutions reads one page of due executions. Except behind a router, it can return commits that are not
-// durable yet, so that such a commit and the claim's write can wait for a majority together. This is safe, because the
-// claim either reads the entries again or takes the lease only if they are still stored. No lease therefore has data of
-// a commit that a failover has undone.
-//
-// On a sharded cluster, a rollback can undo an entry, and another entry can then get its sequence number. A claim that had read the
-// undone entry with a local read could deliver it.
+// findDueExecutions reads one page of due executions. It must not read commits that a failover can undo, because another entry could
+// then get the sequence number of an undone one, and the claim's write could not tell them apart.
 func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due document.DueRange) ([]bson.Raw, error) {
 	routingCtx, cancel := s.withOpTimeout(ctx)
 	defer cancel()
@@ -284,7 +279,6 @@ func (s *Store) findDueExecutions(ctx context.Context, c *claimRequest, due docu
 		if c.mustWaitForAllShards() {
 			return s.findExecutionDocs(ctx, query)
 		}
-		query.IsLocal = !routing.IsSharded()
 		docs, partial, err := s.pollExecutionDocs(ctx, query)
 		c.skippedShard = c.skippedShard || partial
 		return docs, err
@@ -341,9 +335,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		case document.IsBlockingLease(lease, now), !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
-			// A failover can undo another library's commit, which has no ID, and its next event then gets the same sequence number.
-			simple := l.observed.HasCommitID && len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
-				(len(l.Timers) == 0 || l.observed.Timers != nil && !document.HasTimerMetadata(doc))
+			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
+				(len(l.Timers) == 0 || l.observed.Timers != nil)
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0, doc.Lookup("due_at")})
 		}

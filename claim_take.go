@@ -45,11 +45,11 @@ func firstFatalError(errs ...error) error {
 
 // leaseClaimableExecutions leases as many candidates as fit in one command, and returns the leases in candidate order.
 //
-// The fast path uses the entries that the claim's query has already read. The query can return a commit that is not
-// durable yet, but the claim's own write makes that commit durable before delivery.
+// The fast path uses the entries that the claim's query has already read. On a standalone, the query can return a commit
+// that is not journaled yet, but the claim's own write makes that commit durable before delivery.
 //
 // The slow path reads the entries again after it has taken the lease. It serves retries, expired leases, malformed
-// entries, executions with more than 20 entries or 1 KiB of timers, timers with metadata, and leases longer than a minute.
+// entries, executions with more than 20 entries or 1 KiB of timers, and leases longer than a minute.
 func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claimableExecution, params document.ClaimParams) (leases []*Lease, err error) {
 	if len(candidates) == 0 {
 		return nil, nil
@@ -57,8 +57,7 @@ func (s *Store) leaseClaimableExecutions(ctx context.Context, candidates []claim
 	var withoutTimers, withTimers, slowPath []*Lease
 	order := make(map[string]int, len(candidates))
 	size := func(c claimableExecution) int {
-		observed := len(c.observed.Timers) + len(c.observed.DefinitionID)
-		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + observed
+		return estimateIDBytes(c.ExecutionID) + document.MaxFastPathEntries*document.SeqSize + len(c.observed.Timers)
 	}
 	isLongLease := document.IsLongLease(0, params.LeaseFor.Seconds())
 	missedRecently := !s.claims.claimsMatchByCommit.isAllowed(s.now())
@@ -340,6 +339,18 @@ func (s *Store) claimExecution(ctx context.Context, id string, params document.C
 // leaseAndReadExecution leases one execution and reads its entries in a single round trip.
 func (s *Store) leaseAndReadExecution(
 	ctx context.Context, id, token string, params document.ClaimParams, size document.LeaseSize,
+) (*Lease, error) {
+	return s.leaseAndRead(ctx, id, token, params, func(ctx context.Context, now float64, params document.ClaimParams) (bson.Raw, error) {
+		filter := append(document.ByID(id), params.ClaimableFilter(now)...)
+		opts := options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields).SetHint(document.OnlyID)
+		return s.executions.FindOneAndUpdate(ctx, filter, s.documentRules.ClaimUpdate(now, params, token, size), opts)
+	})
+}
+
+// leaseAndRead calls write, which tries to lease the execution with the token and returns the resulting document.
+func (s *Store) leaseAndRead(
+	ctx context.Context, id, token string, params document.ClaimParams,
+	write func(ctx context.Context, now float64, params document.ClaimParams) (bson.Raw, error),
 ) (l *Lease, err error) {
 	endGuard := s.guardLeaseWrite(token, params.LeaseFor, id)
 	defer func() {
@@ -352,8 +363,7 @@ func (s *Store) leaseAndReadExecution(
 	params = params.StartingAt(now)
 	var doc bson.Raw
 	err = s.runWriteWithLockTimeout(ctx, params.Until, func(ctx context.Context) (err error) {
-		doc, err = s.executions.FindOneAndUpdate(ctx, append(document.ByID(id), params.ClaimableFilter(now)...), s.documentRules.ClaimUpdate(now, params, token, size),
-			options.FindOneAndUpdate().SetReturnDocument(options.After).SetProjection(document.LeasedFields).SetHint(document.OnlyID))
+		doc, err = write(ctx, now, params)
 		return err
 	})
 	switch {

@@ -99,6 +99,7 @@ func (s *Store) applyEncodedCommit(ctx context.Context, c encodedCommit) (Commit
 		return CommitResult{}, err
 	}
 	h.recordAppliedCommit(a)
+	s.notifyActivation(ctx, a)
 	woke := !a.isHandedOver && s.wakeRelaysAfterCommit(ctx, a, inTransaction)
 	if !inTransaction { // cache the committed state for the handler's next Update, unless an abort could still undo the commit
 		scope.recordCommit(h, a, woke, time.Since(start))

@@ -16,7 +16,7 @@ import (
 // If a relay of the store has a free worker, a commit that emits events can also take the execution's lease. The commit then
 // passes the events and the snapshot to that worker in memory. This is called a handover, and saves a claim and a read.
 
-// handover is a commit's offer of work to a relay.
+// handover is a commit's offer of work to a relay. A claim by name uses it to pass on the execution that it has read.
 type handover struct {
 	worker           *runner.Reservation[*Lease]
 	leaseFor         time.Duration
@@ -41,11 +41,11 @@ func (s *Store) applyCommitAndHandOver(ctx context.Context, h *Header, a *commit
 	switch {
 	case a.offeredToken == "", err != nil:
 	case !a.isConfirmedByReply: // a read or resend has resolved the outcome, so the first send may have stored the lease
-		s.releaseUnusedLease(ctx, a)
+		s.releaseUnusedLease(ctx, a.ID, a.offeredToken)
 	case a.NewLease != nil:
 		a.isHandedOver = isInTime && offer.worker.HandOver(s.newHandedOverLease(*h, a, offer))
 		if !a.isHandedOver {
-			s.releaseUnusedLease(ctx, a)
+			s.releaseUnusedLease(ctx, a.ID, a.offeredToken)
 		}
 	}
 	a.NewLease = nil // without a handover, the events are due now
@@ -107,18 +107,18 @@ func (s *Store) emittedEvents(a *commitAttempt) (events []OutboxEntry) {
 	return events
 }
 
-// releaseUnusedLease releases a lease that an applied commit may have taken, but that no worker will get. The commit has
+// releaseUnusedLease releases a lease that an applied write may have taken, but that no worker will get. The write has
 // succeeded, so a failure only leaves the release to a later claim.
-func (s *Store) releaseUnusedLease(ctx context.Context, a *commitAttempt) {
+func (s *Store) releaseUnusedLease(ctx context.Context, id, token string) {
 	ctx, stopDetaching := wait.Detach(ctx)
 	defer stopDetaching()
 	ctx, cancel := context.WithTimeout(ctx, s.claims.timeoutForLockWaitAndWrite())
 	defer cancel()
-	l := &Lease{ExecutionID: a.ID, Token: a.offeredToken}
+	l := &Lease{ExecutionID: id, Token: token}
 	now := s.now()
 	release := newReleaseUpdate(s.documentRulesForFinishingLease(l), now, nil)
 	if _, err := s.finishLeases(ctx, []*Lease{l}, []leaseFinishUpdate{release}, now); err != nil {
-		s.claims.trackTimedOutClaim(l.Token, a.ID)
+		s.claims.trackTimedOutClaim(token, id)
 	}
 }
 

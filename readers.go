@@ -69,6 +69,10 @@ func (s *Store) currentReaderOf(ctx context.Context, coll *mongo.Collection) (*m
 	if err != nil || isStandalone { // a standalone has no failovers, and rejects linearizable reads
 		return coll, err
 	}
+	// The read waits for a write of its own, but does not make the primary journal that. It would wait up to 100 ms for the periodic flush.
+	if s.executions.MajorityNeedsPrimary() {
+		s.notifier.FlushJournalSoon()
+	}
 	return coll.Clone(options.Collection().SetReadConcern(readconcern.Linearizable())), nil
 }
 

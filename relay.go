@@ -19,6 +19,7 @@ import (
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/indexes"
+	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/scanbound"
 	"github.com/execstore/mongostore/internal/texts"
@@ -162,6 +163,7 @@ type Relay struct {
 	leaseFinisher              leaseFinisher
 	queuePositions             struct{ all, firstAttempts claimQueuePosition }
 	bound                      scanbound.Bound
+	earlyClaims                earlyClaims
 	deliveredCount             atomic.Int64
 	pollIntervalWhileListening time.Duration // poll interval while the relay is listening for notifications from other processes
 }
@@ -397,41 +399,48 @@ func (rs *relaySet) remove(r *Relay) {
 // Only a poll finds work that a manual edit has made due, or whose notification was lost.
 
 const (
-	defaultPollIntervalWhileListening  = 5 * time.Second // default poll interval while a relay is listening for notifications
-	minRelayIdleSleep                  = time.Millisecond
-	maxSecondsAheadToNotify            = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
-	relayWakeDelayInTransactionSeconds = 0.1  // a caller's transaction has usually committed after this delay
+	defaultPollIntervalWhileListening = 5 * time.Second // default poll interval while a relay is listening for notifications
+	minRelayIdleSleep                 = time.Millisecond
+	maxSecondsAheadToNotify           = 60.0 // other processes are not notified of timers due later than this; polling finds those timers
 )
 
-// notifyDuringCommit notifies other processes before the commit has returned, so that their relays can send a claim
-// while the commit waits for a majority. Call stop when the commit has returned. Behind a router it does nothing,
-// because claims there find only durable commits; see findDueExecutions.
+// notifyDuringCommit notifies other processes before the commit has returned, so that their relays can claim it by name
+// while it waits for a majority. Call stop when the commit has returned.
 func (s *Store) notifyDuringCommit(a *commitAttempt) (stop func()) {
-	due, hasEntries := s.documentRules.DueAt(&a.Commit)
-	if !hasEntries || due > a.Now || len(s.relays.all()) > 0 || s.isSharded() {
+	due, _ := s.documentRules.DueAt(&a.Commit)
+	name := s.nameOf(a)
+	if name.ExecutionID == "" || due > a.Now || len(s.relays.all()) > 0 {
 		return func() {}
 	}
-	return s.notifier.NotifyDuringWrite(due)
+	return s.notifier.NotifyDuringWrite(due, name)
 }
 
 // wakeRelaysAfterCommit arranges for a relay to wake when the commit's entries are due, and reports whether a relay in this
-// process was woken immediately. Relays cannot see the entries of a transaction until it commits. If the caller has started
-// the transaction directly with the driver, the store does not learn when it commits, so the wakeup is delayed a little.
+// process was woken immediately. Relays cannot see the entries of a transaction until it commits.
 func (s *Store) wakeRelaysAfterCommit(ctx context.Context, a *commitAttempt, inTransaction bool) (immediate bool) {
 	due, hasEntries := s.documentRules.DueAt(&a.Commit)
-	if hasEntries && inTransaction {
-		if mongox.AfterCommit(ctx, func() { s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due) }) {
-			return false
-		}
-		due = max(due, s.now()+relayWakeDelayInTransactionSeconds)
+	if !hasEntries {
+		return false
 	}
-	return hasEntries && s.wakeRelays(a.ID, &a.Promoted.DefinitionID, due)
+	id := a.ID
+	definition := a.Promoted.DefinitionID
+	name := s.nameOf(a)
+	if !inTransaction {
+		return s.wakeRelaysFor(name, id, &definition, due)
+	}
+	s.transactions.AfterCommit(ctx, id, a.OldVersion+1, func() { s.wakeRelaysFor(name, id, &definition, due) })
+	return false
 }
 
 // wakeRelays arranges for a relay to claim execution id at the time due, given in Unix seconds. It prefers a relay in
 // this process, and reports whether that relay was woken immediately. If no local relay can take the work, it notifies
 // other processes. The parameter definition is the execution's definition ID, or nil if unknown.
 func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
+	return s.wakeRelaysFor(notify.Commit{}, id, definition, due)
+}
+
+// wakeRelaysFor is like wakeRelays, and names the commit to other processes.
+func (s *Store) wakeRelaysFor(commit notify.Commit, id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {
 		switch {
@@ -462,7 +471,7 @@ func (s *Store) wakeRelays(id string, definition *string, due float64) (immediat
 		}
 	}
 	if soon {
-		s.notifier.Notify(due)
+		s.notifier.NotifyOfCommit(due, commit)
 	}
 	return immediate
 }
@@ -489,12 +498,15 @@ func (r *Relay) wakeAt(id string, due float64) (immediate bool) {
 
 // onNotification wakes the relay when work announced by another process is due. The special value 0 means
 // that notifications have started or stopped working. The relay then wakes to adjust how often it polls.
-func (r *Relay) onNotification(due float64) {
-	if due == 0 {
+func (r *Relay) onNotification(due float64, commit notify.Commit) {
+	switch {
+	case due == 0:
 		r.runner.WakeAt(time.Now())
-		return
+	case commit.ExecutionID != "" && due <= r.store.now():
+		r.onNamedCommit(due, commit)
+	default:
+		r.wakeAt("", due)
 	}
-	r.wakeAt("", due)
 }
 
 // idleSleepDuration returns how long an idle relay sleeps: until the next execution is due, but at most the

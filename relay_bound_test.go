@@ -13,6 +13,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/scanbound"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
@@ -96,7 +97,7 @@ func TestNotificationAndReleaseLowerTheBound(t *testing.T) {
 	t.Parallel()
 	b := newBusyRelay(t)
 	b.hideTimers("a", 1)
-	b.source.onNotification(document.Seconds(dueTime(0)))
+	b.source.onNotification(document.Seconds(dueTime(0)), notify.Commit{})
 	leases := b.claimAsRelay()
 	require.Len(t, leases, 1)
 	require.Empty(t, b.claimAsRelay())

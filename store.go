@@ -30,7 +30,8 @@ import (
 // docs/store-reference.md#shared-commands.
 //
 // A Store runs no goroutines between calls, except to notify other processes of a commit, to finish a shared command
-// whose callers have returned, or to look for dead connections after a timeout. None remains after Close.
+// whose callers have returned, to look for dead connections after a timeout, or for a second after a wait for a run of
+// package flow. None remains after Close.
 type Store struct {
 	cfg        Config
 	client     *mongo.Client
@@ -48,11 +49,12 @@ type Store struct {
 	ticketedCommits     atomic.Uint64
 
 	documentRules       document.Rules
-	usesJSON            bool                     // true if snapshots and events are stored as JSON text
-	seqAllocator        *sequence.Allocator      // allocates sequence numbers for events and spawns
-	rangeAllocators     rangeAllocators          // replace seqAllocator behind a router, if Config.SeqBlock is set
-	relays              relaySet                 // the relays running on this store
-	notifier            *notify.Notifier         // wakes relays in other processes
+	usesJSON            bool                // true if snapshots and events are stored as JSON text
+	seqAllocator        *sequence.Allocator // allocates sequence numbers for events and spawns
+	rangeAllocators     rangeAllocators     // replace seqAllocator behind a router, if Config.SeqBlock is set
+	relays              relaySet            // the relays running on this store
+	notifier            *notify.Notifier    // wakes relays in other processes
+	transactions        *notify.Transactions
 	entriesPerDocByKind [3]entriesPerDocEstimate // sizes the queries of PendingOutbox, PendingSpawns and DueTimers; indexed by document.Kind
 	claims              claimState
 	busyExecutions      busyExecutions
@@ -91,6 +93,7 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
 	s.rangeAllocators = newRangeAllocators(s)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)
+	s.transactions = notify.NewTransactions(s.executions.Collection)
 	return s, nil
 }
 
@@ -137,6 +140,7 @@ func databaseOptions(cfg Config) *options.DatabaseOptionsBuilder {
 //
 // Returns ctx's error if ctx ends first.
 func (s *Store) Close(ctx context.Context) error {
+	s.transactions.Flush()
 	for _, store := range s.flow.derived.all() {
 		if err := store.Close(ctx); err != nil {
 			return err
@@ -149,7 +153,7 @@ func (s *Store) Close(ctx context.Context) error {
 	}
 	for _, idle := range []func(context.Context) error{
 		s.seqAllocator.WaitIdle, s.loadBatcher.WaitIdle, s.insertBatcher.WaitIdle, s.updateBatcher.WaitIdle, s.secondUpdateBatcher.WaitIdle,
-		s.notifier.Flush, s.executions.Pool().StopConnectionCheck,
+		s.notifier.Close, s.executions.Pool().StopConnectionCheck,
 	} {
 		if err := idle(ctx); err != nil {
 			return wrapDriverError("close", "", err)

@@ -108,7 +108,7 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 //
 // Returns a *StepError after mongostore.Permanent, or ErrCancelled if the action has not begun.
 func (act *Action[In, Out]) Do(c *Context, name string, in In, opts ...StepOptions) (Out, error) {
-	c.beginCall()
+	c.beginCallWhileHolding()
 	defer c.endCall()
 	a := c.activation
 	own, err := actionOptions(opts, StepOptions{})
@@ -209,11 +209,23 @@ func (c *Context) recordAction(s *step) {
 func (c *Context) storeForNextLeaseHolder(cp *checkpoint) {
 	a := c.activation
 	before := c.cancelGuard
-	c.storeCheckpoint(c.stampCheckpoint(cp, a.now()))
+	c.stampCheckpoint(cp, a.now())
+	if c.held != nil {
+		c.storeAfterHeld(cp)
+	} else {
+		c.storeCheckpoint(cp)
+	}
 	c.cancelGuard.storedValueWithoutEffect(before)
 	c.stopIf(a.view.refreshUnlessReadSince(time.Now()))
 	if isClosed(a.branches.windingDown) { // the lease may be lost, or another process may have won the insert
 		c.yield()
+	}
+}
+
+// logIfActionIsLost reports an action whose result own has lost to the failure that another process has stored.
+func (a *activation) logIfActionIsLost(own, stored *checkpoint) {
+	if isSuccessfulAction(own) && stored.Kind == runlog.KindError {
+		a.cfg.Logger.Error("flow: an action has succeeded despite a Permanent error; undo it by hand", "run", a.initial.ID, "step", own.Name)
 	}
 }
 

@@ -88,6 +88,7 @@ func (e *Engine) activate(ctx context.Context, event mongostore.OutboxEntry) err
 	a := e.newActivation(ctx)
 	e.activationsByRunID.Store(event.ExecutionID, a)
 	defer e.activationsByRunID.CompareAndDelete(event.ExecutionID, a)
+	defer e.notifications.WatchForeignCommits(event.ExecutionID, a.syncer.noteChange)()
 	if err := a.loadRun(event); err != nil {
 		return err
 	}
@@ -138,7 +139,8 @@ func (a *activation) executeAndCommit() error {
 	o := a.blockIfExceptionIsUnreached(a.execute())
 	stopWatching()
 	a.syncer.stop()
-	if err := a.pipeline.close(); err != nil {
+	carried, err := a.closePipeline(o)
+	if err != nil {
 		return err
 	}
 	if err := a.children.cancelAllIfParentReturned(o); err != nil {
@@ -147,7 +149,8 @@ func (a *activation) executeAndCommit() error {
 	if err := a.closeStream(o); err != nil {
 		return err
 	}
-	return a.commitOutcome(o)
+	err = a.commitOutcome(o, carried)
+	return cmp.Or(err, a.pipeline.flush()) // if no commit has carried the checkpoint, even a late one keeps its step from repeating
 }
 
 // ackObsoleteEvent acks an event that r no longer needs. It commits r along with the ack, so that the ack fails if r was a stale read.
@@ -243,7 +246,7 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 		v.readAtSystemTime = time.Now()
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // read from the database: the copy that Store.Update caches may predate a Cancel
 	}
-	if a.initial.isAtFirstWakeEvent() { // this engine has held the lease since the run first became due, so no checkpoint can exist yet
+	if a.initial.isAtFirstWakeEvent() && a.isFirstDelivery() { // this is the run's first lease, so no checkpoint can exist yet
 		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil

@@ -59,13 +59,13 @@ func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
 	})
 }
 
-func TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit(t *testing.T) {
+func TestFormerLeaseHolderDoesNotActOnItsOwnResultAndCannotCommit(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seen stepJournal
 		old, current := newFreezingProcess(f), f.engine(flow.Options{})
 		start(f, registerProcedure(old.Engine, "w", func(c *flow.Context) error {
 			got, _ := flow.Step(c, "draw", func(context.Context) (string, error) { old.freeze(); return "old", nil })
-			seen.add(got)
+			_ = seen.do(c, "use "+got)
 			return errors.New("the former holder has committed")
 		}), "r", 0)
 		require.True(t, old.drainUntilFrozen(1))
@@ -77,8 +77,11 @@ func TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit(t *testing.T) {
 
 		f.drain(current)
 
-		require.Equal(t, []string{"new"}, seen.all())
+		require.Empty(t, seen.all())
 		f.requireStatus(current, "r", "DONE")
+		var stored string
+		require.NoError(t, f.describe(current, "r").Checkpoints[0].Decode(&stored))
+		require.Equal(t, "new", stored)
 	})
 }
 
@@ -568,7 +571,7 @@ func TestStartAndSignalNeedNoClaimAndNoCompletion(t *testing.T) {
 			started = slices.DeleteFunc(started, isRead)
 			signalled = append(signalled[:1], slices.DeleteFunc(signalled[1:], isRead)...)
 		}
-		checkpoints := slices.Repeat([]string{"insert flow_checkpoints"}, 5)
+		checkpoints := slices.Repeat([]string{"insert flow_checkpoints"}, 4) // the commit carries the fifth
 		require.Equal(t, slices.Concat([]string{"insert flow_executions"}, checkpoints, []string{"update flow_executions"}), started)
 		require.Equal(t, []string{
 			"find flow_executions", "update flow_executions", "find flow_checkpoints", "insert flow_checkpoints", "update flow_executions",

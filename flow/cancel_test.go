@@ -543,6 +543,7 @@ func TestFormerLeaseHolderCannotCancelAStepThatTheNewHolderHasBegun(t *testing.T
 		start(f, w, "r", 0)
 		formerDone := f.drainAside(former)
 		f.awaitClosed(paused)
+		pollUntil(f, "the first step is stored", func() bool { return countStoredCheckpoints(f, "r") == 1 })
 		require.NoError(t, current.Cancel(f.ctx(), "r"))
 		f.clock.Advance(2 * time.Hour)
 		currentDone := f.drainAside(current)

@@ -114,7 +114,7 @@ func (a *activation) loadForReplayCheck(id string) error {
 			a.restoreStateFromRun()
 			return nil
 		}
-		checkpoints, err := a.checkpoints.Read(a.ctx, a.generationID())
+		checkpoints, err := a.checkpoints.Read(a.ctx, id, &a.initial.GenerationState)
 		if err != nil {
 			return err
 		}

@@ -154,7 +154,7 @@ func (c *Context) startChild(q *queue, child *run, attaches bool) *checkpoint {
 	c.stopIf(err)
 	if stored := cmp.Or(existing, child); cp.Kind == runlog.KindResult && stored.Parent.Attached {
 		cp.Data.JSON = attachedChildMarker
-		q.nudgeLimitAfterStart(a.ctx, stored.Ticket)
+		q.nudgeLimitAfterStart(a.ctx, stored)
 		c.stopIf(a.children.cancelIfParentCancelled(stepOrChildRef{Child: child.ID, Queue: q.name}))
 	}
 	cp.At = since

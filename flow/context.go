@@ -24,9 +24,10 @@ type Context struct {
 	path                 branchPath
 	parallelCallCount    int
 	hasMadeCall          bool
-	mapItem              *mapItem // the innermost item of a Map to which the branch belongs, or nil
-	items                []item   // the item of each enclosing Map or ForEach, outermost first
-	retriesPastTimeSlice bool     // the branch is still retrying a failing step although the activation's time slice is over
+	mapItem              *mapItem    // the innermost item of a Map to which the branch belongs, or nil
+	items                []item      // the item of each enclosing Map or ForEach, outermost first
+	retriesPastTimeSlice bool        // the branch is still retrying a failing step although the activation's time slice is over
+	held                 *checkpoint // the result of the previous call, if that may not be durable yet; see held.go
 	log                  branchLog
 	inCall               atomic.Bool
 	stopped              atomic.Bool
@@ -150,6 +151,12 @@ func (c *Context) endExclusiveUse() { c.inCall.Store(false) }
 
 // beginCall starts each call that a workflow makes, such as Step, and blocks the run if the Context is misused. Defer endCall after it.
 func (c *Context) beginCall() {
+	c.beginCallWhileHolding()
+	c.storeHeldCheckpoint()
+}
+
+// beginCallWhileHolding is like beginCall, for a call that stores a held checkpoint itself before it has any effect.
+func (c *Context) beginCallWhileHolding() {
 	c.beginExclusiveUse()
 	c.checkVersionOnFirstCall()
 	c.resetForNewCall()
@@ -284,10 +291,7 @@ func (c *Context) storeBypassingPipeline(cp *checkpoint) *checkpoint {
 	if stored == cp {
 		c.cancelGuard.gotNewCheckpoint()
 	} else {
-		if cp.Role == runformat.ActionRole && cp.Kind == runlog.KindResult && stored.Kind == runlog.KindError {
-			c.activation.cfg.Logger.Error("flow: an action has succeeded despite a Permanent error; undo it by hand",
-				"run", c.RunID(), "step", cp.Name)
-		}
+		c.activation.logIfActionIsLost(cp, stored)
 		c.cancelGuard.lostInsertRace()
 		c.activation.branches.windDown() // begin no further step: another process was first, and may have executed and undone the next one
 	}

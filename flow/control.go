@@ -54,8 +54,8 @@ func (e *Engine) cancel(ctx context.Context, q *queue, id, reason string, prepar
 	}
 	if runformat.IsFinished(r.Status) {
 		e.warnOfUnreadSignals(r, r.Signals)
+		e.announceFinishedRun(q, r)
 	}
-	e.announceCancelOrTerminate(q, r)
 	e.tryCancelChildren(ctx, r.childCancellation(), parentCancelled)
 	return nil
 }
@@ -67,16 +67,6 @@ func (r *run) finishIfCancelledBeforeStart(ch *mongostore.Changes) bool {
 		r.finish(ch, runformat.Cancelled, ErrCancelled.Error())
 	}
 	return isUnbegun
-}
-
-// announceCancelOrTerminate notifies r's activation and the callers of Handle.Result in this engine, so they need not wait for a poll.
-func (e *Engine) announceCancelOrTerminate(q *queue, r *run) {
-	if q == e.queue {
-		e.syncers.noteVersion(r.ID, r.Version)
-	}
-	if runformat.IsFinished(r.Status) {
-		e.announceFinishedRun(q, r)
-	}
 }
 
 func validateIDAndContext(ctx context.Context, id string) (context.Context, error) {
@@ -113,7 +103,7 @@ func (e *Engine) Terminate(ctx context.Context, id, reason string) error {
 		return err
 	}
 	e.nudgeLimitsIfChanged(&terminated.Header, terminated.Tickets, nil, nil)
-	e.announceCancelOrTerminate(e.queue, terminated)
+	e.announceFinishedRun(e.queue, terminated)
 	e.tryCancelChildren(ctx, terminated.childCancellation(), parentEnded)
 	unread, _ := e.unreadSignals(ctx, terminated) // unread only feeds a warning, so ignore an error, which at worst overcounts the signals
 	e.warnOfUnreadSignals(terminated, unread)

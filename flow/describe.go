@@ -180,11 +180,11 @@ func (d *Description) describeCheckpoints(e *Engine, all []*checkpoint, status s
 }
 
 func (e *Engine) describeCurrent(ctx context.Context, r *run, stored *mongostore.Inspection) (*Description, error) {
-	checkpoints, err := e.checkpoints.Read(ctx, r.generationID())
+	id := stored.Summary.ID
+	checkpoints, err := e.checkpoints.Read(ctx, id, &r.GenerationState)
 	if err != nil {
 		return nil, err
 	}
-	id := stored.Summary.ID
 	d := newDescription(r, stored)
 	d.input = &describedInput{e, r.Input}
 	d.describeCheckpoints(e, checkpoints, r.Status, &r.GenerationState, r.LacksKeys())

@@ -50,9 +50,9 @@ type Options struct {
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// LeaseFor, by default 30 s.
 	LeaseFor, PollEvery, StopTimeout time.Duration
-	// LimitLeaseFor is the duration of the lease that an engine holds while it assigns the slots of a limit. If that engine crashes, the limit
-	// admits nothing for about this long. Set it above eight times the latency of a write, or the limit may admit nothing at all. The default
-	// is 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
+	// LimitLeaseFor is the duration of the lease that an engine may hold while it assigns the slots of a limit. If that engine crashes, the
+	// limit admits nothing for about this long, or for PollEvery. Set it above eight times the latency of a write, or the limit may admit
+	// nothing at all. The default is 5 s, or LeaseFor if that is shorter. The valid range is 100 ms to one year.
 	LimitLeaseFor time.Duration
 	// StuckAfter is how long a run may execute without suspending before Store.Stuck, Store.Stats and the log report it
 	// as long-running. Set it to at least a minute more than your longest step or Parallel. It is also how long a step may
@@ -81,10 +81,10 @@ type Engine struct {
 	transactions       *outbox.Store // used only to run transactions; it has no collections
 	waiters            runWaiters
 	sendTurns          sendTurns
-	loadsByRunID       sync.Map // the polls of Ask that are in flight
+	loadsByRunID       sync.Map // the reads of Ask that are in flight
 	streams            *runlog.Streams
 	histories          runlog.HistoryCache
-	syncers            syncerRegistry
+	interruptibles     interruptiblePoll
 	activationsByRunID sync.Map // the activations in progress, by run ID
 	otherQueues        sync.Map // the queues of parents and children in other engines, by name
 
@@ -103,6 +103,7 @@ type Engine struct {
 	dryRunTimeout        time.Duration
 	maxWatchInterval     time.Duration
 	pipelineDelay        time.Duration
+	fallbackPollInterval time.Duration // how soon a waiter or an interruptible step notices a change whose notification is lost
 	extraWriteTime       time.Duration // added to writeTimeoutWhenStopping in tests
 	isSetUp              atomic.Bool
 	hasDeferredIndexes   atomic.Bool // setUpOnce skipped the optional indexes; buildDeferredIndexes has yet to create them
@@ -155,6 +156,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 	e.histories.MaxBytes = defaultHistoryCacheBytes
 	e.pipelineDelay = defaultPipelineDelay
 	e.timeSlice = defaultTimeSlice
+	e.fallbackPollInterval = time.Second
 	e.dryRunTimeout = time.Minute
 	e.maxWatchInterval = maxSnapshotAge / 2
 	e.orphanScanner = runlog.OrphanScanner{Cleaner: q.orphanCleaner, TrimsLogs: opts.Retention > 0}
@@ -418,6 +420,7 @@ type queue struct {
 	name          string
 	runs          *mongostore.Store
 	leases        admin.RunLeases
+	notifications admin.RunNotifications
 	queries       *runquery.Queue
 	checkpoints   *runlog.Store
 	orphanCleaner *runlog.OrphanCleaner
@@ -432,6 +435,7 @@ func openQueue(root admin.FlowSupport, name string) (*queue, error) {
 		return nil, err
 	}
 	q := &queue{name: name, runs: runs, leases: admin.FlowSupportOf(runs), checkpoints: runlog.NewStore(runs, admin.FlowSupportOf(runs))}
+	q.notifications = admin.FlowSupportOf(runs)
 	q.clock = admin.FlowSupportOf(runs).Config().Clock
 	q.queries = runquery.Open(runs)
 	q.orphanCleaner = runlog.InstallOrphanCleaner(q.checkpoints, q.queries.ScheduleIDs)

@@ -90,8 +90,8 @@ func TestCommandsOfAClaimedRun(t *testing.T) {
 		want := slices.Concat(
 			[]string{"insert flow_executions", "update flow_executions"}, // start and claim
 			[]string{"find flow_executions", "find flow_checkpoints"},
-			slices.Repeat([]string{"insert flow_checkpoints"}, 5),
-			[]string{"update flow_executions"}, // the commit, which ends the lease
+			slices.Repeat([]string{"insert flow_checkpoints"}, 4),
+			[]string{"update flow_executions"}, // the commit, which carries the last checkpoint and ends the lease
 		)
 		var got []string
 		// The first run also pays for the setup, and a run that takes over a second is read again.

@@ -46,8 +46,24 @@ func (e *Engine) Erase(ctx context.Context, id string) error {
 			return err
 		}
 	}
+	if err := forgetNotifications(ctx, slices.Concat(levels...)); err != nil {
+		return err
+	}
 	for _, level := range slices.Backward(levels) { // children first, because a repeated call finds them through their parents
 		if err := forEachConcurrently(level, func(r *erasedRun) error { return r.delete(ctx) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func forgetNotifications(ctx context.Context, runs []*erasedRun) error {
+	idsByQueue := map[*queue][]string{}
+	for _, r := range runs {
+		idsByQueue[r.queue] = append(idsByQueue[r.queue], r.id)
+	}
+	for q, ids := range idsByQueue {
+		if err := q.notifications.ForgetNotifications(ctx, ids); err != nil {
 			return err
 		}
 	}

@@ -148,8 +148,10 @@ func TestDatabaseErrorIsNeverReturnedByCall(t *testing.T) {
 		}
 		var returned []error
 		e, _ := startFunc(f, func(c *flow.Context) (int, error) {
-			returned = append(returned, flow.Do(c, "charge", func(context.Context) error { return nil }, flow.StepOptions{MaxAttempts: 1}))
-			return 0, nil
+			return 0, flow.Parallel(c, func(c *flow.Context) error { // a branch holds no result, so its step waits for the insert
+				returned = append(returned, flow.Do(c, "charge", func(context.Context) error { return nil }, flow.StepOptions{MaxAttempts: 1}))
+				return nil
+			})
 		})
 		validateCheckpoints(bson.M{"kind": "none is valid"})
 		f.drain(e)

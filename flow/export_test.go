@@ -13,6 +13,7 @@ type Internals struct {
 	TimeSlice            *time.Duration // after this time, an activation ends early
 	DryRunTimeout        *time.Duration // after this time, a dry run blocks its run
 	MaxWatchInterval     *time.Duration // how often a long activation reads its run and stores its state
+	FallbackPollInterval *time.Duration // how often a caller or an interruptible step reads its run while notifications arrive
 	PipelineDelay        *time.Duration // after this time, queued checkpoints are sent although no call waits for them
 	ExtraWriteTime       *time.Duration // extra time for writing a step's outcome during a shutdown
 	StreamDelay          *time.Duration // after this time, buffered stream items are written; zero means the default interval
@@ -25,7 +26,7 @@ type Internals struct {
 
 	// Activate handles a wake event without a relay.
 	Activate func(ctx context.Context, event mongostore.OutboxEntry) error
-	// ReadVersions reads the versions of runs, as the engine's poll does for runs that wait for a slot or have an interruptible step.
+	// ReadVersions reads the versions of runs, as the engine's poll does for runs that have an interruptible step.
 	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
 }
 
@@ -34,6 +35,7 @@ func InternalsOf(e *Engine) Internals {
 		TimeSlice:            &e.timeSlice,
 		DryRunTimeout:        &e.dryRunTimeout,
 		MaxWatchInterval:     &e.maxWatchInterval,
+		FallbackPollInterval: &e.fallbackPollInterval,
 		PipelineDelay:        &e.pipelineDelay,
 		ExtraWriteTime:       &e.extraWriteTime,
 		StreamDelay:          &e.streams.WriteDelay,

@@ -47,12 +47,17 @@ func (e *Engine) reportEnd(q *queue, r *run) {
 	_ = runner.CallHandler(e.log, r.ID+": Options.OnFinish", func() error { e.opts.OnFinish(ended); return nil })
 }
 
-// announceFinishedRun calls reportEnd, and notifies the local calls of Result and Stream, after this engine has finished r.
+// announceFinishedRun calls reportEnd, and notifies the callers of Result, Ask and Stream, after this engine has finished r. If a caller
+// waits here, another process rarely waits too, and is not notified.
 func (e *Engine) announceFinishedRun(q *queue, r *run) {
 	e.reportEnd(q, r)
+	isAwaitedHere := false
 	if q == e.queue {
 		e.hasUntalliedRuns.Store(true)
-		e.waiters.notify(r)
+		isAwaitedHere = e.waiters.notify(r) > 0
 		e.streams.NotifyFinished(r.ID)
+	}
+	if !isAwaitedHere || len(r.Requests) > 0 {
+		q.notifications.NotifyOfOutcome(r.ID)
 	}
 }

@@ -252,7 +252,6 @@ func (e ticketAdmitter) Admit(ctx context.Context, id string, isRated map[string
 			return nil
 		}
 		if _, err = e.runs.Commit(ctx, &r, ch); err == nil {
-			e.syncers.noteVersion(id, r.Version)
 			e.userStore.WakeDrain(e.relay)
 		}
 		if !errors.Is(err, mongostore.ErrConflict) {
@@ -293,12 +292,13 @@ func (q *queue) nudgeLimitsIfChanged(h *mongostore.Header, before, after []ticke
 }
 
 // nudgeLimitAfterStart asks the limit of a new run's ticket to assign its slots now, so that the run need not wait for a poll.
-func (q *queue) nudgeLimitAfterStart(ctx context.Context, t runformat.Ticket) {
-	if t.Limit == "" {
+func (q *queue) nudgeLimitAfterStart(ctx context.Context, r *run) {
+	limit := r.Ticket.Limit
+	if limit == "" {
 		return
 	}
 	if set, err := q.openLimits(); err == nil {
-		set.NudgeAfterWrite(ctx, t.Limit)
+		q.notifications.AfterCommit(ctx, &r.Header, func() { set.Nudge(limit) })
 	}
 }
 

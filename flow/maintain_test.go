@@ -83,9 +83,10 @@ func TestRetentionAppliesWhileTheEngineRuns(t *testing.T) {
 		f.run(e)
 		result(f, run)
 
-		pollUntil(f, "the checkpoints are deleted", func() bool {
+		pollUntil(f, "the run and its checkpoints are deleted", func() bool {
 			f.clock.Advance(time.Hour)
-			return countStoredCheckpoints(f, "r") == 0
+			_, err := e.Describe(f.ctx(), "r")
+			return err != nil && countStoredCheckpoints(f, "r") == 0
 		})
 		requireRunDeleted(f, e, "r")
 	})

@@ -21,12 +21,13 @@ type outcome struct {
 	target          *moveTarget // nil unless the next generation is of another workflow
 	failedCalls     []stepOrChildRef
 	sawCancel       bool
-	maskedFailures  []string // the failed steps and children in an error that also has ErrCancelled
+	held            *checkpoint // the checkpoint that the function still held when it returned, if any
+	maskedFailures  []string    // the failed steps and children in an error that also has ErrCancelled
 }
 
 // newOutcome classifies the workflow's return values. Call it inside runBranch, which recovers if a method of the user's err panics.
 func (c *Context) newOutcome(value payload, err error) outcome {
-	o := outcome{value: value, sawCancel: c.sawCancel}
+	o := outcome{value: value, sawCancel: c.sawCancel, held: c.held}
 	switch next, continues := err.(*continueAsNewError); {
 	case continues && c.sawCancel: // the function has dropped ErrCancelled, and a subscription would go on billing
 		o.cancel()
@@ -106,7 +107,9 @@ func rootCauses(err error) (all []error) {
 //
 // If the conflicting change concerns a pending call, the run gets another activation. Otherwise a signal that arrives during an activation
 // would never wake the run.
-func (a *activation) commitOutcome(o outcome) error {
+//
+// carried is nil, or the result of closePipeline. If the commit does not make the run DONE after all, that checkpoint is inserted first.
+func (a *activation) commitOutcome(o outcome, carried *checkpoint) error {
 	var failure error
 	a.locked(func() { failure = a.failure }) // all branches have ended, but a goroutine leaked by the workflow may still write
 	bug, isBug := failure.(*bugError)
@@ -123,6 +126,11 @@ func (a *activation) commitOutcome(o outcome) error {
 	var inputs inputKeeper
 	for droppedCalls := false; ; {
 		r := *a.view.run
+		if carried != nil && bug == nil && len(a.signalsOfNextRun(&r, o.status)) == 0 {
+			r.LastCheckpoint = carried.Marshal(a.generationID())
+		} else if err := a.pipeline.flush(); err != nil {
+			return err
+		}
 		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}
 		finished, err := a.applyOutcome(ctx, &r, &ch, o, bug)
 		if err == nil {
@@ -135,11 +143,11 @@ func (a *activation) commitOutcome(o outcome) error {
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
-			if bug == nil && r.Blocked.Pending { // an unread signal holds a wait, which blocks the run; see applyFinalProgress
-				a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
-			}
-			a.afterCommit(&r, finished, o)
+			a.pipeline.dropCarried()
+			a.afterCommit(&r, finished, o, bug)
 			return nil
+		case errors.Is(err, mongostore.ErrTooLarge) && carried != nil:
+			carried = nil
 		case errors.Is(err, mongostore.ErrTooLarge) && !droppedCalls:
 			droppedCalls = true
 			bug = &bugError{message: "the result or the state of the pending calls does not fit the run: " + err.Error()}
@@ -277,9 +285,12 @@ func (a *activation) blockedState(bug *bugError) callState {
 	return callState{Since: since, Until: until, Attempts: before.Attempts + 1, Error: toStorableText(bug.message), Pending: true}
 }
 
-func (a *activation) afterCommit(r, finished *run, o outcome) {
+func (a *activation) afterCommit(r, finished *run, o outcome, bug *bugError) {
+	if bug == nil && r.Blocked.Pending { // an unread signal holds a wait, which blocks the run; see applyFinalProgress
+		a.log.Error("flow: a bug blocks the run", "run", r.ID, "workflow", r.DefinitionID, "error", r.Blocked.Error)
+	}
 	if finished != r {
-		a.waiters.notify(r)
+		a.announceReplies(a.view.run, r)
 	}
 	if o.returned && !r.Blocked.Pending && !a.view.run.IsUndoing() {
 		a.logMaskedFailures(o)

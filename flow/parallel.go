@@ -24,7 +24,7 @@ import (
 // must use the Context that it is given. Names are unique across all branches. Branches run on every replay, so they
 // may set variables of the function, but must not depend on each other's timing.
 //
-// A branch that waits stays in memory while another one works, and continues within about a second of its deadline,
+// A branch that waits stays in memory while another one works, and continues at its deadline,
 // signal or child's result. The run is suspended once all branches wait.
 //
 // A call with more than 50,000 branches begins none, and blocks the run until a deploy lowers the number.
@@ -294,6 +294,7 @@ func (c *Context) park(reason parkReason, changed <-chan struct{}, until time.Ti
 		if a.branches.working == 0 {
 			a.branches.windDown()
 		}
+		a.syncer.followChangeLocked()
 	})
 	defer a.locked(func() {
 		c.countAsParked(-1)
@@ -433,8 +434,8 @@ func (c *Context) restartActivation() {
 }
 
 // startWatcher starts the watcher, a goroutine that does the background work of a long activation until the caller calls stop. For example,
-// one branch may execute a slow step while another waits for a signal. The watcher then reads the run twice a second, so that the waiting
-// branch gets its signal. The watcher also enforces the run's deadline, and regularly commits the progress.
+// one branch may execute a slow step while another waits for a signal. The watcher then reads the run twice a second, in case the signal's
+// notification is lost. It also enforces the run's deadline, and regularly commits the progress.
 func (a *activation) startWatcher() (stop func()) {
 	interval := min(max(a.timeSlice/10, 10*time.Millisecond), a.maxWatchInterval)
 	quit := make(chan struct{})

@@ -123,12 +123,15 @@ func (r *run) endPeriod(endedBy string, next bson.ObjectID, checkpoints, maxCont
 // frequent signals could change during every try, and the commit would never succeed.
 type inputKeeper struct{ storedFor bson.ObjectID }
 
-// keep stores before.Input if the change to the run ends a period and keeps that period. The arguments before and after are the run without
-// and with that change.
+// keep stores before.Input and any carried checkpoint if the change to the run ends a period and keeps that period. The arguments before
+// and after are the run without and with that change.
 func (k *inputKeeper) keep(ctx context.Context, q *queue, before, after *run) error {
 	i := len(after.EndedPeriods) - 1
 	if i < 0 || after.EndedPeriods[i].Generation != before.Generation || k.storedFor == before.Generation {
 		return nil
+	}
+	if err := q.checkpoints.KeepCarried(mongox.WithoutSession(ctx), before.ID, &before.GenerationState); err != nil {
+		return err
 	}
 	err := q.checkpoints.KeepInput(ctx, before.generationID(), unpackPayload(before.Input), after.EndedPeriods[i].Checkpoints > 0)
 	if err == nil {

@@ -10,8 +10,9 @@ import (
 	"github.com/execstore/mongostore/internal/runs/runlog"
 )
 
-// checkpointPipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash.
-// It has at most one insert in flight, and sends nothing after a failure, so the stored checkpoints are a prefix of the queued ones.
+// checkpointPipeline is an activation's queue of checkpoints whose steps have already returned; see StepOptions.MayRepeatAfterCrash, and
+// held.go. It has at most one insert in flight, and sends nothing after a failure, so the stored checkpoints are a prefix of the queued
+// ones.
 type checkpointPipeline struct {
 	activation *activation
 	insertMu   sync.Mutex // held during an insert
@@ -48,6 +49,10 @@ const (
 // preparePipelineForStep stores the queued checkpoints before a step without MayRepeatAfterCrash. Otherwise that step could act on a queued
 // result, such as a price, which a crash then loses. The next process would compute the price again, and might get another.
 func (c *Context) preparePipelineForStep(s *step) {
+	if c.sharesInsertWithHeld(s) {
+		return
+	}
+	c.held = nil
 	if !s.MayRepeatAfterCrash {
 		c.flushPipeline()
 		c.checkLeaseOncePerMapItem()
@@ -60,6 +65,9 @@ func (c *Context) preparePipelineForStep(s *step) {
 func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	a := c.activation
 	switch {
+	case !s.MayRepeatAfterCrash && c.mayHold(s, cp):
+		c.hold(cp)
+		return cp
 	case !s.MayRepeatAfterCrash: // bypass the queue, so that a failed insert of another branch cannot make this step repeat
 		return c.storeBypassingPipeline(cp)
 	case cp.Kind != runlog.KindResult, cp.Data.Size() > runlog.MaxBatchedCheckpointBytes:
@@ -68,7 +76,7 @@ func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 		c.stopIf(a.pipeline.flush())
 		cp = c.storeBypassingPipeline(cp)
 	default:
-		c.stopIf(a.pipeline.enqueue(cp))
+		c.stopIf(a.pipeline.enqueue(cp, a.pipelineDelay))
 		a.recordNewCheckpoint(cp)
 		c.cancelGuard.gotNewCheckpoint() // safe although cp is only queued, because cancelStep stores the queue before it cancels
 	}
@@ -78,8 +86,8 @@ func (c *Context) storeOrQueueCheckpoint(s *step, cp *checkpoint) *checkpoint {
 	return cp
 }
 
-// enqueue adds cp to the queue. If the queue is full, it first stores the queued checkpoints.
-func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
+// enqueue adds cp to the queue, which is stored within the delay. If the queue is full, it first stores the queued checkpoints.
+func (p *checkpointPipeline) enqueue(cp *checkpoint, delay time.Duration) error {
 	p.mu.Lock()
 	for p.err == nil && !p.isClosed && (len(p.queued) >= maxQueuedCheckpoints || p.queuedBytes >= maxQueuedBytes) {
 		p.mu.Unlock()
@@ -96,7 +104,7 @@ func (p *checkpointPipeline) enqueue(cp *checkpoint) error {
 	p.queued = append(p.queued, cp)
 	p.queuedBytes += cp.Data.Size()
 	if p.flushTimer == nil {
-		p.flushTimer = time.AfterFunc(p.activation.pipelineDelay, func() { _ = p.flush() }) // flush reports its error to the activation
+		p.flushTimer = time.AfterFunc(delay, func() { _ = p.flush() }) // flush reports its error to the activation
 	}
 	return nil
 }
@@ -129,7 +137,9 @@ func (p *checkpointPipeline) flush() error {
 	}
 	ctx, cancel := a.WriteContext()
 	defer cancel()
-	if err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series); errors.Is(err, runlog.ErrResultReplaced) {
+	err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series)
+	if replaced, ok := errors.AsType[*runlog.ReplacedError](err); ok {
+		a.logIfActionIsLost(replaced.Own, replaced.Stored)
 		err = mongostore.RetryAfter(0, err) // another process stored its result first, so replay the run at once with that result
 	}
 	p.endInsert(series, err)
@@ -166,10 +176,23 @@ func (p *checkpointPipeline) endInsert(series []*checkpoint, err error) {
 	p.storedCount += len(series)
 }
 
-// close flushes the queue for the last time. It rejects later checkpoints, which only a goroutine leaked by the workflow can add.
-func (p *checkpointPipeline) close() error {
+// close rejects later checkpoints, which only a goroutine leaked by the workflow can add.
+func (p *checkpointPipeline) close() {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.isClosed = true
-	p.mu.Unlock()
-	return p.flush()
+}
+
+// withhold stops the timer if cp is the only queued checkpoint, and is not in flight. Then only an explicit flush inserts it.
+func (p *checkpointPipeline) withhold(cp *checkpoint) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.queued) == 1 && p.queued[0] == cp && p.flushTimer != nil && p.flushTimer.Stop()
+}
+
+// dropCarried empties the queue after the final commit, which has stored any checkpoint that was left.
+func (p *checkpointPipeline) dropCarried() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.queued = nil
 }

@@ -105,7 +105,7 @@ func (d *redo) loadHistory(ctx context.Context) error {
 	case r.Input.Size() == 0 && r.Input.Binary == nil:
 		return refuse("run %q is partly erased; repeat the erasure", r.ID)
 	}
-	stored, err := d.checkpoints.Read(ctx, r.generationID())
+	stored, err := d.checkpoints.Read(ctx, r.ID, &r.GenerationState)
 	d.stored = stored
 	d.dropped = stored
 	d.history = runlog.NewHistory(r.generationID(), stored)

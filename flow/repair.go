@@ -93,7 +93,7 @@ func (p *repair) load(ctx context.Context) error {
 	case isLeased:
 		return refuse("an engine may still be executing run %q; wait until its lease has ended, and interrupt the run if a step hangs", r.ID)
 	}
-	stored, err := p.checkpoints.Read(ctx, r.generationID())
+	stored, err := p.checkpoints.Read(ctx, r.ID, &r.GenerationState)
 	p.run = r
 	p.stored = stored
 	p.history = runlog.NewHistory(r.generationID(), stored)

@@ -142,14 +142,14 @@ func (e *Engine) replaceRun(ctx context.Context, r *run, ch *mongostore.Changes,
 }
 
 func (e *Engine) endPeriodByRerun(ctx context.Context, old, fresh *run) error {
-	checkpoints, err := e.checkpoints.Count(mongox.WithoutSession(ctx), old.generationID())
+	checkpoints, err := e.checkpoints.Count(mongox.WithoutSession(ctx), old.ID, &old.GenerationState)
 	old.endPeriod(runformat.EndedByRerun, fresh.Generation, checkpoints, maxKeptPeriods, e.now())
 	return err
 }
 
 func (e *Engine) nudgeLimitIfQueued(ctx context.Context, r *run) {
 	if r.isQueued() {
-		e.nudgeLimitAfterStart(ctx, r.Ticket)
+		e.nudgeLimitAfterStart(ctx, r)
 	}
 }
 

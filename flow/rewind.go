@@ -353,6 +353,7 @@ type descendant struct {
 func (r *run) outline() run {
 	generation := runformat.GenerationState{
 		Generation: r.Generation, Resumes: r.Resumes, ResumedChildren: r.ResumedChildren, Undoing: r.Undoing, FailedIn: r.FailedIn,
+		LastCheckpoint: r.LastCheckpoint,
 	}
 	return run{
 		Header: mongostore.Header{ID: r.ID, ParentID: r.ParentID, Status: r.Status, Version: r.Version},
@@ -427,7 +428,7 @@ func (w *rewind) planDescendant(ctx context.Context, d *descendant) error {
 		return refuse("the descendant %q has not finished; wait for it, or cancel it", d.ID)
 	case w.kept.Get(d.start) == nil:
 		w.deleted = append(w.deleted, d)
-		d.stored, err = d.queue.checkpoints.Read(ctx, d.generationID())
+		d.stored, err = d.queue.checkpoints.Read(ctx, d.ID, &d.GenerationState)
 		for _, cp := range d.stored {
 			cp.Data = payload{}
 			cp.Read = payload{}

@@ -247,7 +247,7 @@ func (s *schedule) startRun(ctx context.Context, at time.Time) (err error) {
 		r.applyOptions(s.opts.Start)
 		var other *run
 		if other, err = e.create(ctx, r); err == nil {
-			e.nudgeLimitAfterStart(ctx, r.Ticket)
+			e.nudgeLimitAfterStart(ctx, r)
 		}
 		if !errors.Is(err, mongostore.ErrExists) {
 			return err
@@ -614,7 +614,7 @@ func (r *run) callsKeptWhenFinished() (kept map[string]callState) {
 // readPlannedTime returns the time for which a schedule was waiting, and when that time was stored. It ignores damaged checkpoints, because
 // they must not prevent RestartSchedule, which replaces them.
 func (e *Engine) readPlannedTime(ctx context.Context, r *run, last time.Time) (planned, since time.Time, _ error) {
-	stored, err := e.checkpoints.Read(ctx, r.generationID())
+	stored, err := e.checkpoints.Read(ctx, r.ID, &r.GenerationState)
 	if err != nil && !errors.Is(err, mongostore.ErrDamaged) {
 		return planned, since, err
 	}

@@ -114,7 +114,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 		return err
 	}
 	isAwaited := func(r *run) bool { return r.findRequest(name, key).IsAnswered() || runformat.IsFinished(r.Status) }
-	w, unregister := e.waiters.register(id, isAwaited)
+	w, unregister := e.registerWaiter(id, isAwaited)
 	defer unregister()
 	sent := new(run)
 	err = ignoreErrUnchanged(e.confirmIfEnded(ctx, id, func() error { return e.trySendRequest(ctx, id, sent, s, key) }))
@@ -122,7 +122,7 @@ func (e *Engine) Ask(ctx context.Context, id, name string, payload any, key stri
 	if err == nil && sent.mayYetAnswer(name, key) {
 		load := func() (*run, error) { return e.loadShared(ctx, id) }
 		isOver := func(r *run) bool { return r.isNewerThan(sent) && !r.mayYetAnswer(name, key) }
-		r, err = e.await(ctx, w, time.Now(), earlyReplyPollInterval, load, isOver)
+		r, err = e.await(ctx, w, time.Now(), load, isOver)
 	}
 	if err != nil {
 		return err

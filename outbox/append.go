@@ -133,15 +133,15 @@ func (s *Store) appendBatch(ctx context.Context, entries []encodedMessage, known
 	for key, n := range counts {
 		last[key] -= n // the sequence number just before the first new event
 	}
-	if txn == nil { // this Store's Transaction did not start the transaction; the application, flow or another Store did
+	isForeign := txn == nil // this Store's Transaction did not start the transaction; the application, flow or another Store did
+	if isForeign {
 		txn = newTxnAttempt(nil)
-		mongox.AfterCommit(ctx, func() {
-			s.makeClaimsSeeAppendedDeliveries(txn)
-			s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)
-		})
 	}
 	docs := buildDeliveryDocs(fresh, last, snapshot, txn, now)
 	_, err = s.deliveries.InsertMany(ctx, docs, options.InsertMany().SetOrdered(s.keepsWriteOrder(len(docs))))
+	if err == nil && isForeign {
+		s.wakeHandlersAfterForeignCommit(ctx, txn, fresh[0].handlers[0]+":"+fresh[0].id)
+	}
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/texts"
 )
@@ -146,7 +147,7 @@ func (b *Bus) deliverUntilDone(ctx context.Context, subs []*subscription) {
 		defer b.store.runningSubscriptions.Delete(sub)
 		wg.Go(func() { _ = sub.runner.Run(ctx) }) // fails only if already running, which markRunning rules out
 	}
-	defer b.store.notifier.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), b.schedulePoll)()
+	defer b.store.notifier.Listen(ctx, runner.StopLimit(b.cfg.StopTimeout), func(due float64, _ notify.Commit) { b.schedulePoll(due) })()
 	wg.Go(func() { b.runPollLoop(ctx, handlerIDs(subs)) })
 	wg.Go(func() { b.purgeOnSchedule(ctx, handlerIDs(subs)) })
 	<-ctx.Done() // block even if no handler runs in this process

@@ -46,8 +46,8 @@ const defaultOpTimeout = 10 * time.Second
 // Store stores events and their deliveries. It is safe for concurrent use.
 //
 // Only three kinds of background work continue after a call returns. Notifying other processes of a commit takes a few
-// milliseconds. Looking for dead connections after a timeout takes up to 10 s. Aborting a failed transaction takes up to 90 s
-// if the server is slow or unavailable.
+// milliseconds, or up to 5 s in a transaction of the driver. Looking for dead connections after a timeout takes up to 10 s.
+// Aborting a failed transaction takes up to 90 s if the server is slow or unavailable.
 type Store struct {
 	cfg              Config
 	rateLimitedLog   *slog.Logger // rate-limited, for messages that can occur on every call
@@ -74,6 +74,7 @@ type Store struct {
 	handlerRecords         sharedRead[[]handlerRecord]
 	pauses                 pauseState
 	notifier               *notify.Notifier
+	foreignTransactions    *notify.Transactions
 }
 
 // New returns a Store that uses client. It does not contact the server. Regardless of the client's defaults,
@@ -110,6 +111,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 		sequenceCounters: db.Collection(cfg.Prefix + "keys"),
 		pool:             mongox.PoolOf(client),
 		notifier:         notify.New(db, cfg.Prefix, cfg.Logger),
+
+		foreignTransactions: notify.NewTransactions(db.Collection(cfg.Prefix + "deliveries")),
 	}, nil
 }
 

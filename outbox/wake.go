@@ -9,6 +9,7 @@ import (
 
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/wait"
+	"github.com/execstore/mongostore/internal/storage/notify"
 )
 
 // Handlers claim deliveries when a publisher signals new work, when the next known delivery becomes due, and
@@ -132,6 +133,14 @@ func (s *Store) wakeHandlers(handlers map[string]bool, due time.Time) {
 	}
 }
 
+// wakeHandlersAfterForeignCommit wakes the handlers of txn once the transaction in ctx, which has inserted the delivery, has committed.
+func (s *Store) wakeHandlersAfterForeignCommit(ctx context.Context, txn *txnAttempt, deliveryID string) {
+	s.foreignTransactions.AfterCommit(ctx, deliveryID, 0, func() {
+		s.makeClaimsSeeAppendedDeliveries(txn)
+		s.wakeHandlers(txn.handlersToWakeAfterCommit, txn.earliestAppendedDueAt)
+	})
+}
+
 // notifyDuringCommit notifies other processes before the commit has returned, so that their handlers can send a claim
 // while the transaction waits for a majority. The parameter due is the earliest due time of the transaction's
 // deliveries, or zero if it has none. Call stop when the commit has returned.
@@ -141,7 +150,7 @@ func (s *Store) notifyDuringCommit(due time.Time) (stop func()) {
 	if due.IsZero() || due.After(s.now()) || s.runsAHandler() || s.routing().IsSharded() {
 		return func() {}
 	}
-	return s.notifier.NotifyDuringWrite(unixSeconds(due))
+	return s.notifier.NotifyDuringWrite(unixSeconds(due), notify.Commit{})
 }
 
 func (s *Store) runsAHandler() bool {

@@ -18,9 +18,10 @@ import (
 func FlowSupportOf(store *mongostore.Store) FlowSupport { return hook.FlowSupport(store).(FlowSupport) }
 
 // FlowSupport is the part of a mongostore.Store that only package flow and its tools use. The methods are documented on their
-// implementations, in flow_support.go and pause_definition*.go of package mongostore.
+// implementations, in flow_*.go and pause_definition*.go of package mongostore.
 type FlowSupport interface {
 	RunLeases
+	RunNotifications
 	Queue(name string) (*mongostore.Store, error)
 	Origin() (*mongostore.Store, string)
 	Config() mongostore.Config
@@ -67,4 +68,15 @@ type RunLeases interface {
 	CheckPause(ctx context.Context, id string) (isPaused, isLeased bool, _ error)
 	CommitWhilePaused(ctx context.Context, run mongostore.Execution, changes *mongostore.Changes) error
 	CommitUnderLease(ctx context.Context, run mongostore.Execution, token string, restartsAttemptCount bool) error
+}
+
+// RunNotifications lets package flow learn of a run's commits in other processes without a poll.
+type RunNotifications interface {
+	WatchForeignCommits(id string, onChange func()) (stop func())
+	WatchOutcomes(id string, onChange func()) (stop func())
+	NotifyOfOutcome(id string)
+	KeepListening() (release func())
+	AreNotificationsPrompt() bool
+	AfterCommit(ctx context.Context, run *mongostore.Header, fn func())
+	ForgetNotifications(ctx context.Context, ids []string) error
 }

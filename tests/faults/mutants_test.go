@@ -69,6 +69,8 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"flow: Delete removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: retention removes the checkpoints before their run", "flow", "TestRunIsDeletedBeforeItsCheckpoints"},
 	{"flow: the loser of a duplicate insert keeps its own result", "flow", "TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit"},
+	{"flow: a call does not wait for the held checkpoint", "flow", "TestNothingActsOnAHeldResultThatCannotBeStored"},
+	{"flow: an action does not wait for the held checkpoint", "flow", "TestNothingActsOnAHeldResultThatCannotBeStored"},
 	{"flow: a step begins before the queued checkpoints are stored", "flow", "TestNothingActsOnAResultThatCannotBeStored"},
 	{
 		"flow: a pipelined step that a crashed process may have begun is cancelled",

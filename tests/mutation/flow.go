@@ -113,6 +113,16 @@ var flowEdits = []Edit{
 		New: "c.checkLeaseOncePerMapItem()\n",
 	},
 	{
+		Rule: "flow: a call does not wait for the held checkpoint", File: "flow/context.go",
+		Old: "c.beginCallWhileHolding()\n\tc.storeHeldCheckpoint()",
+		New: "c.beginCallWhileHolding()",
+	},
+	{
+		Rule: "flow: an action does not wait for the held checkpoint", File: "flow/held.go",
+		Old: "c.flushPipeline()",
+		New: "",
+	},
+	{
 		Rule: "flow: a pipelined step that a crashed process may have begun is cancelled", File: "flow/cancel_guard.go",
 		Old: "= g.mayCancelStep && !g.mayTrailCrashedProcess",
 		New: "= g.mayCancelStep || false",

@@ -87,6 +87,12 @@ func (c *DurableCollection) IsStandalone(ctx context.Context) bool {
 	return standalone
 }
 
+// MajorityNeedsPrimary returns that field of the latest ServerInfo. It sends no command.
+func (c *DurableCollection) MajorityNeedsPrimary() bool {
+	last := c.topology.last.Load()
+	return last != nil && last.MajorityNeedsPrimary
+}
+
 // Routing returns the Routing for the server, or [ErrNotSent] while the server does not answer. Only the first
 // successful call sends a command.
 func (c *DurableCollection) Routing(ctx context.Context) (sharding.Routing, error) {

@@ -79,3 +79,28 @@ func (c *DurableCollection) FindOneAndUpdate(ctx context.Context, filter, update
 	}
 	return doc, err
 }
+
+// FindOneAndUpdateOnce is like FindOneAndUpdate with a projection, and returns the updated document. It is no retryable write, for which
+// every member would store a copy of that document.
+func (c *DurableCollection) FindOneAndUpdateOnce(ctx context.Context, filter, update, projection bson.D) (doc bson.Raw, err error) {
+	err = c.write(ctx, func(ctx context.Context, coll *mongo.Collection) error {
+		concern := c.database.concern
+		if coll == c.standaloneColl {
+			concern = standaloneWriteConcern(concern)
+		}
+		reply, err := coll.Database().RunCommand(ctx, bson.D{
+			{Key: "findAndModify", Value: coll.Name()}, {Key: "query", Value: filter}, {Key: "update", Value: update},
+			{Key: "new", Value: true}, {Key: "fields", Value: projection}, {Key: "hint", Value: bson.D{{Key: "_id", Value: 1}}},
+			{Key: "writeConcern", Value: struct {
+				W       any   `bson:"w,omitempty"`
+				Journal *bool `bson:"j,omitempty"`
+			}{concern.W, concern.Journal}},
+		}).Raw()
+		doc, _ = reply.Lookup("value").DocumentOK()
+		return err
+	})
+	if err == nil && doc == nil {
+		err = mongo.ErrNoDocuments
+	}
+	return doc, err
+}

@@ -22,6 +22,8 @@ type ServerInfo struct {
 	Router bool
 	// SupportsSessions is true if the server has sessions, which transactions require.
 	SupportsSessions bool
+	// MajorityNeedsPrimary is true for a replica set with one or two data-bearing members.
+	MajorityNeedsPrimary bool
 }
 
 // Hello runs the hello command on client's server.
@@ -37,9 +39,11 @@ func parseHelloReply(reply bson.Raw) ServerInfo {
 	router := rawbson.String(reply.Lookup("msg")) == "isdbgrid"
 	ghostMember, _ := reply.Lookup("isreplicaset").BooleanOK() // the replica set is not initiated, or its config is not loaded yet
 	_, sessions := reply.Lookup("logicalSessionTimeoutMinutes").AsInt64OK()
+	hosts, _ := reply.Lookup("hosts").ArrayOK()
+	members, _ := hosts.Values()
 	return ServerInfo{
 		Standalone: reply.Lookup("setName").Type != bson.TypeString && !router && !ghostMember,
-		Router:     router, SupportsSessions: sessions,
+		Router:     router, SupportsSessions: sessions, MajorityNeedsPrimary: len(members) == 1 || len(members) == 2,
 	}
 }
 

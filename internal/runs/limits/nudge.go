@@ -7,16 +7,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-const (
-	minNudgeInterval = 20 * time.Millisecond
-	// nudgeDelayForTransaction is how long NudgeAfterWrite waits for a transaction whose end it cannot observe.
-	nudgeDelayForTransaction = 100 * time.Millisecond
-)
+const minNudgeInterval = 20 * time.Millisecond
 
 // nudger sends nudges, which are requests for a pass, in the background, and combines those for the same limit. A nudge goes to a Server of
 // this process if possible, and otherwise to the database. A lost nudge only delays tickets until a Server next polls. A nudger is safe for
@@ -53,9 +48,6 @@ func (n *nudger) stateOfLimitLocked(limit string) *nudgeState {
 	}
 	return n.stateByLimit[limit]
 }
-
-// Nudge asks for a pass of the limit. It never blocks.
-func (n *nudger) Nudge(limit string) { n.scheduleNudge(limit) }
 
 // NudgeForChanges compares the tickets of a run before and after a change, and nudges each limit whose tickets differ. It also remembers
 // each removed ticket that had a slot, for takeReleased.
@@ -102,41 +94,23 @@ func (n *nudger) restoreReleased(limit string, released []holder) {
 	s.released = append(s.released, released...)
 }
 
-// scheduleNudge returns the task that will send the nudge to the database, or nil if the nudge went straight to a passLoop of this process.
-func (n *nudger) scheduleNudge(limit string) *delayedTask {
+// Nudge asks for a pass of the limit. It never blocks.
+func (n *nudger) Nudge(limit string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	s := n.stateOfLimitLocked(limit)
 	if s.interceptedNudges != nil {
 		wait.TrySend(s.interceptedNudges, struct{}{})
-		return nil
+		return
 	}
 	if n.tryStartDirectPassLocked(limit, s) {
-		return nil
+		return
 	}
 	previous := s.latestSend
 	if !s.isSendPending {
 		s.isSendPending = true
 		s.latestSend = n.startTaskLocked(func(delayCtx context.Context) { n.sendAfterPrevious(delayCtx, previous, limit, s) })
 	}
-	return s.latestSend
-}
-
-// NudgeAfterWrite is like Nudge, for a write that was made with ctx. If ctx has a transaction, an immediate pass would not see the write
-// yet. The nudge is therefore sent after the commit, or after nudgeDelayForTransaction if the commit cannot be observed.
-func (n *nudger) NudgeAfterWrite(ctx context.Context, limit string) {
-	if mongox.AfterCommit(ctx, func() { n.Nudge(limit) }) {
-		return
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.startTaskLocked(func(delayCtx context.Context) {
-		wait.For(delayCtx, nudgeDelayForTransaction)
-		if send := n.scheduleNudge(limit); send != nil {
-			defer context.AfterFunc(delayCtx, send.skipDelay)()
-			<-send.done
-		}
-	})
 }
 
 func (n *nudger) sendAfterPrevious(delayCtx context.Context, previous *delayedTask, limit string, s *nudgeState) {

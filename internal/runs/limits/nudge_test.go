@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // recordingNudger records "<limit> at <time since the test began>" for each send. The time is that of a synctest bubble.
@@ -64,22 +63,13 @@ func TestNudgeDuringASendIsSentAfterIt(t *testing.T) {
 	})
 }
 
-var inDriverTransaction = mongo.NewSessionContext(context.Background(), new(mongo.Session))
-
-func TestNudgeAfterTransactionIsDelayed(t *testing.T) {
-	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
-		n.NudgeAfterWrite(inDriverTransaction, "a")
-		require.Equal(t, []string{"a at 100ms"}, n.takeAfter(time.Hour))
-	})
-}
-
 func TestFlushSendsPendingNudgesAtOnce(t *testing.T) {
 	withNudger(t, 0, func(t *testing.T, n *recordingNudger) {
 		require.NoError(t, n.Flush(t.Context()))
 		n.Nudge("a")
 		require.Equal(t, []string{"a at 0s"}, n.takeAfter(0))
 		n.Nudge("a")
-		n.NudgeAfterWrite(inDriverTransaction, "b")
+		n.Nudge("b")
 		require.NoError(t, n.Flush(t.Context()))
 		require.ElementsMatch(t, []string{"a at 0s", "b at 0s"}, n.sent)
 

@@ -69,10 +69,10 @@ func (h *History) Actions(status string, run *runformat.GenerationState) (action
 
 // ReadActions is like History.Actions, but reads from the database. It fetches the whole history only if the run has an action.
 func (s *Store) ReadActions(ctx context.Context, id, status string, run *runformat.GenerationState) ([]Action, error) {
-	g := GenerationID{Generation: run.Generation, Run: id}
+	g := currentGeneration(id, run)
 	if records, err := s.findAll(ctx, g.filterByKind(runformat.ActionKind), document.OnlyID); err != nil || len(records) == 0 {
 		return nil, err
 	}
-	checkpoints, err := s.Read(ctx, g)
+	checkpoints, err := s.Read(ctx, id, run)
 	return NewHistory(g, checkpoints).Actions(status, run), err
 }

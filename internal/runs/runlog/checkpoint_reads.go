@@ -19,8 +19,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// Read returns the checkpoints of a generation, oldest first.
-func (s *Store) Read(ctx context.Context, g GenerationID) ([]*Checkpoint, error) {
+// readCollection returns the checkpoints that the collection has for a generation, oldest first.
+func (s *Store) readCollection(ctx context.Context, g GenerationID) ([]*Checkpoint, error) {
 	docs, err := s.reads.Do(ctx, g)
 	all, err := parseCheckpoints(g, docs, err)
 	sortOldestFirst(all)
@@ -29,12 +29,6 @@ func (s *Store) Read(ctx context.Context, g GenerationID) ([]*Checkpoint, error)
 
 func sortOldestFirst(all []*Checkpoint) {
 	slices.SortStableFunc(all, func(a, b *Checkpoint) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Seq, b.Seq)) })
-}
-
-// Count returns the number of checkpoints of a generation.
-func (s *Store) Count(ctx context.Context, g GenerationID) (int, error) {
-	docs, err := s.findAll(ctx, g.filter(), document.OnlyID)
-	return len(docs), err
 }
 
 // ReadStartedChildren returns the IDs of the children that a generation has started. It skips damaged checkpoints.
@@ -59,7 +53,7 @@ func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint
 	return all, nil
 }
 
-// ReadHistory returns all checkpoints of a generation. cached may be nil. If cached agrees with the server, ReadHistory fetches only the
+// ReadHistory returns all checkpoints of an unfinished run. cached may be nil. If cached agrees with the server, ReadHistory fetches only the
 // checkpoints that cached lacks, and adds them to it.
 //
 // The cache does not make the cost of an activation constant. The server still computes a checksum over all checkpoints, and the replay
@@ -73,7 +67,7 @@ func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History
 	h = cached
 	if !agrees && err == nil {
 		h = &History{ID: g}
-		missing, err = s.Read(ctx, g)
+		missing, err = s.readCollection(ctx, g)
 	}
 	if err != nil {
 		return nil, err

@@ -125,14 +125,17 @@ func (s *Store) tryInsert(ctx context.Context, insert *documentInsert) (bson.Raw
 	return stored, err
 }
 
-// ErrResultReplaced means that another process stored its checkpoint for a step first, but this process has already passed its own result
-// of that step to later steps. Those steps have therefore used a result that will never be stored.
-var ErrResultReplaced = errors.New("another process has stored its own outcome, and later steps have used this one")
+// ReplacedError means that another process stored its checkpoint for a call first, but this process has already continued with its own.
+type ReplacedError struct{ Own, Stored *Checkpoint }
+
+func (e *ReplacedError) Error() string {
+	return fmt.Sprintf("another process has stored its own outcome of %q, and the workflow has continued with this one", e.Own.Name)
+}
 
 // InsertInOrder stores a series of checkpoints durably, each only after those before it. If another process has already stored a checkpoint
-// with one of the names, InsertInOrder stops there and returns ErrResultReplaced.
+// with one of the names, InsertInOrder stops there and returns a *ReplacedError.
 func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Checkpoint) error {
-	if s.tryInsertInOrder(ctx, g, series) == nil {
+	if len(series) > 1 && s.tryInsertInOrder(ctx, g, series) == nil { // a single one can share a command even on a sharded cluster
 		s.storedCount.Add(1)
 		return nil
 	}
@@ -142,7 +145,7 @@ func (s *Store) InsertInOrder(ctx context.Context, g GenerationID, series []*Che
 		if stored, err := s.Insert(ctx, g, cp); err != nil {
 			return err
 		} else if stored != cp {
-			return fmt.Errorf("flow: store checkpoint %q of run %q: %w", cp.Name, g.Run, ErrResultReplaced)
+			return fmt.Errorf("flow: store the checkpoints of run %q: %w", g.Run, &ReplacedError{Own: cp, Stored: stored})
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package document
 
 import (
+	"fmt"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -150,16 +151,43 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token 
 	if r.CountsEveryAttempt {
 		filter = append(filter, e("outbox.buried", op("$exists", false)))
 	}
-	lease := bson.D{e("token", token), e("until", claim.Until), e("claimed_at", now), e("attempts", 1)}
-	if claim.Queued {
-		lease = append(lease, e("queued", true))
-	}
+	lease := claim.firstLease(now, token)
 	if !read.has(Timers) {
 		return filter, op("$set", op("lease", lease))
 	}
 	// Store the ID of the first entry in lease.head. Otherwise, if a commit replaced the timer, the new timer would inherit the old
 	// timer's attempt count. The server must compute the ID, because the ID contains a time in the server's own formatting.
 	return filter, bson.A{op("$set", op("lease", mergeObjects(literal(lease), op("head", r.nextEntryToDeliverIDExpr()))))}
+}
+
+// firstLease returns the lease for entries that have had no attempt.
+func (claim ClaimParams) firstLease(now float64, token string) bson.D {
+	lease := bson.D{e("token", token), e("until", claim.Until), e("claimed_at", now), e("attempts", 1)}
+	if claim.Queued {
+		lease = append(lease, e("queued", true))
+	}
+	return lease
+}
+
+// NamedClaim returns the filter and update that lease an execution if it has the given commit, a few events, and nothing else to deliver.
+// Like FastClaim, it changes no indexed field. The caller must take the entries from the resulting document.
+func NamedClaim(id string, commit CommitID, now float64, claim ClaimParams, token string) (filter, update bson.D) {
+	filter = append(ByID(id), filterByDefinitionIDs(claim.Definitions,
+		e("commits."+commit.slotKey(), bson.ObjectID(commit)), e("lease", nil), e("due_at", op("$lte", now)), notPausedFilter,
+		e("outbox.0", op("$exists", true)), e(fmt.Sprint("outbox.", MaxFastPathEntries), op("$exists", false)),
+		noPendingEntriesFilter(Spawns), e("timer_at", op("$not", op("$lte", now))),
+	)...)
+	return filter, op("$set", op("lease", claim.firstLease(now, token)))
+}
+
+// NamedClaimFields returns the projection for NamedClaim. It omits only the fields that can be large, which is cheaper for the server than
+// LeasedFields.
+func NamedClaimFields(withSnapshot bool) bson.D {
+	omitted := bson.D{e("trace", 0), e("trace_at", 0), e("processed", 0), e("dead", 0)}
+	if withSnapshot {
+		return omitted
+	}
+	return append(omitted, e("data", 0))
 }
 
 // ClaimUpdate returns the update that leases an execution if one of its entries is due, and otherwise

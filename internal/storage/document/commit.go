@@ -238,6 +238,8 @@ func (id CommitID) IsForVersion(version int64) bool {
 // SlotKey returns the key in the commits subdocument that holds the commit ID for version.
 func SlotKey(version int64) string { return strconv.FormatInt(version%CommitSlots, 10) }
 
+func (id CommitID) slotKey() string { return SlotKey(int64(binary.BigEndian.Uint32(id[:4]))) }
+
 // SlotOf returns the ID of the commit that created version, or zero if it is absent or malformed. Only the
 // last CommitSlots IDs are kept, so use IsForVersion to rule out the ID of another version.
 func SlotOf(doc bson.Raw, version int64) CommitID {

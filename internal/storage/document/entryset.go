@@ -151,10 +151,9 @@ func (s *EntrySet) storedTimersExpr() bson.D {
 
 // pendingEntriesFilter returns conditions that compare the sequence numbers of a document's pending events and spawns with those in
 // s. With the operator "$eq", they must be the same. With "$setIsSubset", s may hold more than the document. Entry kinds that
-// relays do not deliver are ignored. If s includes timers, the timers field must be as the claim read it. The expressions passed as
-// further must be true as well.
-func (r *Rules) pendingEntriesFilter(operator string, s *EntrySet, further ...any) (conditions bson.D) {
-	all := bson.A(further)
+// relays do not deliver are ignored. If s includes timers, the timers field must be as the claim read it.
+func (r *Rules) pendingEntriesFilter(operator string, s *EntrySet) (conditions bson.D) {
+	var all bson.A
 	for _, kind := range SequencedKinds {
 		if !r.Relayed.Has(kind) {
 			continue

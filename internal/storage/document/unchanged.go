@@ -17,19 +17,15 @@ import (
 
 // Observed is the part of a document that a claim has read and that later filters compare.
 type Observed struct {
-	Version      int64
-	CommitID     CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
-	Timers       bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
-	DefinitionID string
-	HasCommitID  bool // false if another library has created Version
+	Version  int64
+	CommitID CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
+	Timers   bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
 }
 
 func observe(r *Reader) (o Observed) {
 	o.Version, _ = rawbson.WholeNumber(r.Field("version"))
-	o.DefinitionID = rawbson.String(r.Field("definition_id"))
 	id := readCommitIDForVersion(r.Field("commits"), o.Version)
-	o.HasCommitID = id.IsForVersion(o.Version)
-	if o.HasCommitID && rawbson.IsMissing(r.Field("dead_at")) {
+	if id.IsForVersion(o.Version) && rawbson.IsMissing(r.Field("dead_at")) {
 		o.CommitID = id
 	}
 	return o
@@ -40,26 +36,13 @@ const (
 	maxVersionsToMatchByCommit   = 32 // each distinct version adds a branch that every document may have to test
 )
 
-// unchangedFilter returns conditions that match an execution in s if it still has the entries and the definition that were
-// read. The check covers the definition too, because the claim may have read a commit that a failover has undone since.
+// unchangedFilter returns conditions that match an execution in s if it still has the entries that were read.
 func (r *Rules) unchangedFilter(s *EntrySet) bson.D {
 	if cheaper := r.uncommittedSinceFilter(s); cheaper != nil {
 		return cheaper
 	}
-	definition := s.perExecutionExpr(func(x *executionEntries) bson.RawValue {
-		return bson.RawValue{Type: bson.TypeString, Value: bsoncore.AppendString(nil, x.observed.DefinitionID)}
-	})
-	sameDefinition := compare(cond(hasType("$definition_id", "string"), "$definition_id", ""), "$eq", definition)
-	conditions := r.pendingEntriesFilter("$eq", s, sameDefinition)
-	if s.has(Timers) {
-		conditions = append(conditions, e("timers_carried", op("$exists", false)))
-	}
-	return conditions
+	return r.pendingEntriesFilter("$eq", s)
 }
-
-// HasTimerMetadata reports whether a document stores propagated metadata for its timers. FastClaim does not lease such timers,
-// because a timer's name and time do not identify its metadata, as a sequence number does for an event or a spawn.
-func HasTimerMetadata(doc bson.Raw) bool { return doc.Lookup("timers_carried").Type != 0 }
 
 // noOtherEntriesFilter returns conditions that match an execution in s if all its pending entries are in s.
 func (r *Rules) noOtherEntriesFilter(s *EntrySet) bson.D {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/bson"
-
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/sharding"
 	"github.com/execstore/mongostore/internal/base/wait"
@@ -73,14 +71,8 @@ func (n *Notifier) isSharded(ctx context.Context) bool {
 	return n.routing.IsSharded()
 }
 
-// announcedQuietPeriod returns the quiet period that a notification announces, or 0.
-func announcedQuietPeriod(notification bson.Raw) time.Duration {
-	ms, _ := notification.Lookup("quiet_ms").AsInt64OK()
-	return time.Duration(min(max(ms, 0), maxQuietPeriod.Milliseconds())) * time.Millisecond
-}
-
 // pauseBetweenReads waits after a batch of notifications was read; count is the size of that batch. If the batch announced a quiet
-// period, the wait lasts that long, and wakes the subscribers every quietWakeInterval.
+// period, the wait lasts that long, and wakes the subscribers every quietWakeInterval. The watchers poll meanwhile.
 func (n *Notifier) pauseBetweenReads(ctx context.Context, count int, quiet time.Duration) {
 	pause := idleReadInterval
 	if count > 1 {
@@ -88,8 +80,12 @@ func (n *Notifier) pauseBetweenReads(ctx context.Context, count int, quiet time.
 	}
 	if quiet == 0 {
 		wait.For(ctx, pause)
+		return
 	}
+	n.isInQuietPeriod.Store(true)
+	defer n.isInQuietPeriod.Store(false)
+	n.watchers.wakeAll()
 	for end := time.Now().Add(quiet); time.Now().Before(end) && wait.For(ctx, quietWakeInterval); {
-		n.notifySubscribers(0)
+		n.notifySubscribers(0, Commit{})
 	}
 }

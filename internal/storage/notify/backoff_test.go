@@ -70,8 +70,8 @@ func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
 	}{{200, 4}, {1000, 20}, {int64(1 << 62), 20}, {-1, 0}, {"x", 0}, {nil, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			wakeups := 0
-			n := &Notifier{subscribers: map[*subscriber]bool{{func(float64) { wakeups++ }}: true}}
-			n.pauseBetweenReads(t.Context(), 1, announcedQuietPeriod(rawbson.MustMarshal(bson.D{{Key: "quiet_ms", Value: c.announced}})))
+			n := &Notifier{subscribers: map[*subscriber]bool{{func(float64, Commit) { wakeups++ }}: true}}
+			n.pauseBetweenReads(t.Context(), 1, parseNotification(rawbson.MustMarshal(bson.D{{Key: "quiet_ms", Value: c.announced}})).quiet)
 			require.Equal(t, c.wakeups, wakeups)
 		})
 	}
@@ -102,11 +102,11 @@ func TestNoNotificationDuringAShortWriteOrWhileBusy(t *testing.T) {
 		"pausing":     {&Notifier{pacer: sendPacer{nextSendAt: time.Now()}}, time.Second}, // the test's clock begins in the year 2000
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			stop := c.notifier.NotifyDuringWrite(1)
+			stop := c.notifier.NotifyDuringWrite(1, Commit{})
 			time.Sleep(c.write)
 			stop()
 			time.Sleep(time.Second)
-			require.Zero(t, c.notifier.unsentCalls, name)
+			require.Zero(t, c.notifier.unsent.workCalls, name)
 		})
 	}
 }

@@ -21,7 +21,7 @@ func TestLeaveClosesCursorWhilePoolIsBusy(t *testing.T) {
 	proxy := mongotest.NewProxy(t, s.server.Addr(t))
 	client := s.server.Client(t, mongotest.Through(proxy), options.Client().SetMaxPoolSize(2))
 	l := &listener{notify.New(client.Database(s.db.Name()), "", discardLogger), make(chan float64, 10)}
-	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64, _ notify.Commit) { l.received <- due })
 	l.awaitListening(t, true)
 	s.sender.Notify(1)
 	l.awaitDue(t, 1)

@@ -27,15 +27,17 @@ const (
 )
 
 // subscriber wraps the callback of one Listen call, because a func cannot be a map key.
-type subscriber struct{ onNotify func(due float64) }
+type subscriber struct {
+	onNotify func(due float64, commit Commit)
+}
 
 // Listen calls onNotify with the due time of each notification, until ctx is done or the returned function, leave, is called. It also
-// calls onNotify(0) whenever listening starts or is interrupted, because notifications may have been missed, and repeatedly during a
+// passes the time 0 whenever listening starts or is interrupted, because notifications may have been missed, and repeatedly during a
 // busy sender's quiet period (see backoff.go). onNotify must not block.
 //
 // All listeners share one cursor. The last listener's call to leave waits for that cursor to close, for at
 // most the shorter of grace and maxCursorCloseWait.
-func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64)) (leave func()) {
+func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64, commit Commit)) (leave func()) {
 	e := &subscriber{onNotify}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -76,11 +78,11 @@ func (n *Notifier) unsubscribe(sub *subscriber, grace time.Duration) {
 // IsListening reports whether notifications are being received, in which case callers may poll less often.
 func (n *Notifier) IsListening() bool { return n.listening.Load() }
 
-func (n *Notifier) notifySubscribers(due float64) {
+func (n *Notifier) notifySubscribers(due float64, commit Commit) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for e := range n.subscribers {
-		e.onNotify(due)
+		e.onNotify(due, commit)
 	}
 }
 
@@ -135,22 +137,15 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	defer release()
 	defer context.AfterFunc(ctx, func() { n.unblockCursor(graceCtx) })()
 	defer n.markListeningInterrupted(ctx)
-	n.listening.Store(true)
-	n.notifySubscribers(0)
-	var quiet time.Duration // the longest quiet period in the current batch
-	var count int           // the notifications of the current batch
+	n.setListening(true)
+	var batch []notification
 	for ctx.Err() == nil {
 		switch {
 		case awaitNotification(graceCtx, cursor):
-			if due, _ := cursor.Current.Lookup("due").AsFloat64OK(); due != neverDue {
-				n.notifySubscribers(due)
-			}
-			count++
-			quiet = max(quiet, announcedQuietPeriod(cursor.Current))
+			batch = append(batch, parseNotification(cursor.Current))
 			if cursor.RemainingBatchLength() == 0 {
-				n.pauseBetweenReads(ctx, count, quiet)
-				count = 0
-				quiet = 0
+				n.passOnAndPause(ctx, batch)
+				batch = nil
 			}
 		case cursor.Err() != nil:
 			return cursor.Err()
@@ -159,6 +154,41 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// passOnAndPause passes a batch of notifications to the subscribers and watchers, and waits until the next batch may be read. If the batch
+// has the work of several commits, it withholds their names, because one search then serves them all.
+func (n *Notifier) passOnAndPause(ctx context.Context, batch []notification) {
+	all := emptyNotification()
+	changes := 0
+	for _, m := range batch {
+		if m.due != neverDue {
+			all.addWork(m.due, m.commit)
+		}
+		if len(m.topics) > 0 {
+			changes++
+		}
+		for _, hash := range m.topics {
+			n.watchers.wake(hash)
+		}
+		all.quiet = max(all.quiet, m.quiet)
+	}
+	if all.workCalls == 1 {
+		n.notifySubscribers(all.due, all.commit)
+	}
+	for _, m := range batch {
+		if m.due != neverDue && all.workCalls > 1 {
+			n.notifySubscribers(m.due, Commit{})
+		}
+	}
+	n.pauseBetweenReads(ctx, max(all.workCalls, changes), all.quiet)
+}
+
+// setListening also wakes the subscribers and watchers, which may have missed notifications.
+func (n *Notifier) setListening(isListening bool) {
+	n.listening.Store(isListening)
+	n.notifySubscribers(0, Commit{})
+	n.watchers.wakeAll()
 }
 
 // awaitNotification sends at most one getMore and reports whether a notification arrived. It sets its own
@@ -180,14 +210,13 @@ func (n *Notifier) markListeningInterrupted(ctx context.Context) {
 	if ctx.Err() != nil { // listening was stopped on purpose, and a newer listenLoop may now own the listening flag
 		return
 	}
-	n.listening.Store(false)
-	n.notifySubscribers(0)
+	n.setListening(false)
 }
 
 // unblockCursor sends a dummy notification to end the server's wait for new documents (getMore). The server
 // would otherwise keep waiting, even after the client disconnects or the cursor is killed.
 func (n *Notifier) unblockCursor(ctx context.Context) {
-	retryWithBackoff(ctx, func() error { return n.insertNotification(ctx, neverDue, 0) })
+	retryWithBackoff(ctx, func() error { return n.insertNotification(ctx, emptyNotification()) })
 }
 
 // retryWithBackoff calls send until it succeeds or ctx is done.

@@ -1,8 +1,8 @@
 // Package notify lets one process wake another. Inserting a document into a small capped collection wakes the tailable cursors on
 // it within a millisecond, on any topology.
 //
-//	leave := notifier.Listen(ctx, grace, func(due float64) { wakeAt(due) }) // in one process
-//	notifier.Notify(due)                                                    // in another
+//	leave := notifier.Listen(ctx, grace, func(due float64, _ Commit) { wakeAt(due) }) // in one process
+//	notifier.Notify(due)                                                              // in another
 //
 // Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If the collection is
 // unavailable, notifications are dropped.
@@ -11,7 +11,6 @@ package notify
 import (
 	"context"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,6 +23,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/base/sharding"
 	"github.com/execstore/mongostore/internal/base/wait"
 )
@@ -37,13 +37,10 @@ const (
 	earlyNotificationDelay      = time.Millisecond      // by then, the primary has usually applied a write
 	sendTimeout                 = 5 * time.Second       // enough for a new connection and a write on a slow server
 	pauseAfterRejectedSend      = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
-	cappedCollectionBytes       = 64 << 10              // fits more than a thousand notifications
+	cappedCollectionBytes       = 64 << 10              // fits hundreds of notifications
 	maxPlausibleCappedDocCount  = 10_000                // a higher count means that the collection is not capped
 	sendsPerCollectionSizeCheck = 100
 )
-
-// neverDue is the due time that means "no work is due". Listeners ignore notifications that carry it.
-var neverDue = math.Inf(1)
 
 // Notifier sends and receives notifications. Each notification carries the time at which work becomes due, in
 // seconds on the store's clock. A Notifier is safe for concurrent use.
@@ -52,8 +49,7 @@ type Notifier struct {
 	logger *slog.Logger
 
 	mu                       sync.Mutex
-	unsentDueTime            float64            // earliest due time that awaits sending; neverDue if there is none
-	unsentCalls              int                // calls of Notify since the last send
+	unsent                   notification
 	cancelPausesBetweenSends context.CancelFunc // makes sendLoop stop pausing between notifications
 	sendLoopDone             chan struct{}      // closed when sendLoop exits; nil if it is not running
 	sendPausedUntil          time.Time
@@ -64,14 +60,19 @@ type Notifier struct {
 	subscribers     map[*subscriber]bool
 	stopListening   func(grace time.Duration) // blocks until listenLoop has exited
 	listening       atomic.Bool
+	isInQuietPeriod atomic.Bool
 	logFallbackOnce sync.Once
+	watchers        watchers
+	lingering       lingeringListener
 }
 
 // New returns a Notifier on the collection prefix+Collection. It performs no I/O.
 func New(db *mongo.Database, prefix string, logger *slog.Logger) *Notifier {
 	coll := db.Collection(prefix+Collection, options.Collection().
 		SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary()))
-	return &Notifier{coll: coll, logger: logger, unsentDueTime: neverDue, subscribers: map[*subscriber]bool{}}
+	n := &Notifier{coll: coll, logger: logger, unsent: emptyNotification(), subscribers: map[*subscriber]bool{}}
+	n.watchers.byHash = map[uint32]map[*watcher]bool{}
+	return n
 }
 
 // CreateCollection creates the capped collection and inserts one document, because a tailable cursor on an
@@ -92,7 +93,7 @@ func (n *Notifier) ensureCollectionNotEmpty(ctx context.Context) error {
 	// Wait for a majority, to spare a later transaction a write conflict. As a retryable write, the insert also updates its session's
 	// entry in config.transactions. The driver may reuse that session for a transaction, which writes the same entry. If the insert
 	// were not yet majority-committed, the transaction's snapshot could be older than the insert, and the two writes would conflict.
-	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, notificationDoc(0))
+	_, err := n.coll.Clone(options.Collection().SetWriteConcern(writeconcern.Majority())).InsertOne(ctx, new(notification).marshal())
 	return err
 }
 
@@ -100,15 +101,26 @@ func (n *Notifier) createCappedCollection(ctx context.Context) error {
 	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(cappedCollectionBytes))
 }
 
-func notificationDoc(due float64) bson.D { return bson.D{{Key: "due", Value: due}} }
-
 // Notify asynchronously notifies other processes that work is due at the given time. Calls that arrive while
 // the Notifier sends or pauses are coalesced into one notification with the earliest due time. Behind a router,
 // the pause grows to maxQuietPeriod under sustained load.
-func (n *Notifier) Notify(due float64) {
+func (n *Notifier) Notify(due float64) { n.NotifyOfCommit(due, Commit{}) }
+
+// NotifyOfCommit is like Notify, and names the commit unless the notification combines several.
+func (n *Notifier) NotifyOfCommit(due float64, commit Commit) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.notifyLocked(due)
+	n.enqueueLocked(func(m *notification) { m.addWork(due, commit) })
+}
+
+// FlushJournalSoon makes the primary flush its journal in a moment, by sending a notification that needs that.
+func (n *Notifier) FlushJournalSoon() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if soon := time.Now().Add(earlyNotificationDelay); n.sendLoopDone == nil && n.pacer.nextSendAt.Before(soon) {
+		n.pacer.nextSendAt = soon
+	}
+	n.enqueueLocked(func(m *notification) { m.isJournaled = true })
 }
 
 // NotifyDuringWrite announces the work of a write that is about to be sent, so that another process can send its claim while
@@ -116,14 +128,15 @@ func (n *Notifier) Notify(due float64) {
 //
 // Call stop when the write has returned. The notification is sent only if the write takes at least earlyNotificationDelay and the
 // Notifier is then idle. It can overtake the write, so the caller must still call Notify afterwards.
-func (n *Notifier) NotifyDuringWrite(due float64) (stop func()) {
+func (n *Notifier) NotifyDuringWrite(due float64, commit Commit) (stop func()) {
+	commit.IsInFlight = commit.ExecutionID != ""
 	fired := make(chan struct{})
 	timer := time.AfterFunc(earlyNotificationDelay, func() {
 		defer close(fired)
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if n.sendLoopDone == nil && !time.Now().Before(n.pacer.nextSendAt) {
-			n.notifyLocked(due)
+			n.enqueueLocked(func(m *notification) { m.addWork(due, commit) })
 		}
 	})
 	return func() {
@@ -133,12 +146,11 @@ func (n *Notifier) NotifyDuringWrite(due float64) (stop func()) {
 	}
 }
 
-func (n *Notifier) notifyLocked(due float64) {
+func (n *Notifier) enqueueLocked(add func(*notification)) {
 	if time.Now().Before(n.sendPausedUntil) {
 		return
 	}
-	n.unsentCalls++
-	n.unsentDueTime = min(n.unsentDueTime, due)
+	add(&n.unsent)
 	if n.sendLoopDone != nil {
 		return
 	}
@@ -153,10 +165,10 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 	for pending := true; pending; pending = n.shouldSendLoopContinue() {
 		wait.For(throttle, time.Until(n.pacer.nextSendAt))
 		ctx, cancel := context.WithTimeout(context.Background(), sendTimeout)
-		due, calls := n.takeUnsent()
-		quiet := n.pacer.beginSend(time.Now(), calls, func() bool { return n.isSharded(ctx) })
-		err := n.insertNotification(ctx, due, quiet)
-		n.pacer.endSend(time.Now(), calls, err)
+		m := n.takeUnsent()
+		m.quiet = n.pacer.beginSend(time.Now(), m.calls(), func() bool { return n.isSharded(ctx) })
+		err := n.insertNotification(ctx, m)
+		n.pacer.endSend(time.Now(), m.calls(), err)
 		if mongox.HasCode(err, mongox.CodeUnauthorized) || n.isCollectionUncapped(ctx) {
 			n.pauseSending()
 		}
@@ -164,21 +176,19 @@ func (n *Notifier) sendLoop(throttle context.Context) {
 	}
 }
 
-func (n *Notifier) takeUnsent() (due float64, calls int) {
+func (n *Notifier) takeUnsent() notification {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	due = n.unsentDueTime
-	calls = n.unsentCalls
-	n.unsentDueTime = neverDue
-	n.unsentCalls = 0
-	return due, calls
+	m := n.unsent
+	n.unsent = emptyNotification()
+	return m
 }
 
 // shouldSendLoopContinue reports whether a notification is pending. If none is, it marks sendLoop as finished.
 func (n *Notifier) shouldSendLoopContinue() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.unsentDueTime != neverDue {
+	if !n.unsent.isEmpty() {
 		return true
 	}
 	n.cancelPausesBetweenSends()
@@ -207,27 +217,39 @@ func (n *Notifier) pauseSending() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.sendPausedUntil = time.Now().Add(pauseAfterRejectedSend)
-	n.unsentDueTime = neverDue
+	n.unsent = emptyNotification()
 }
 
 // insertNotification inserts a notification only if the collection already contains one. A plain insert would
 // recreate a dropped collection without its cap, and the collection would grow forever.
-func (n *Notifier) insertNotification(ctx context.Context, due float64, quiet time.Duration) error {
-	doc := append(notificationDoc(due), bson.E{Key: "_id", Value: bson.NewObjectID()})
-	if quiet > 0 {
-		doc = append(doc, bson.E{Key: "quiet_ms", Value: quiet.Milliseconds()})
-	}
+func (n *Notifier) insertNotification(ctx context.Context, m notification) error {
 	stage := func(name string, value any) bson.D { return bson.D{{Key: name, Value: value}} }
-	cursor, err := n.coll.Aggregate(ctx, mongo.Pipeline{
+	coll := n.coll
+	if m.isJournaled {
+		coll = coll.Clone(options.Collection().SetWriteConcern(&writeconcern.WriteConcern{W: 1, Journal: new(true)}))
+	}
+	cursor, err := coll.Aggregate(ctx, mongo.Pipeline{
 		stage("$limit", 1),
 		stage("$match", stage("due", stage("$type", "number"))),
-		stage("$replaceWith", stage("$literal", doc)),
+		stage("$replaceWith", stage("$literal", m.marshal())),
 		stage("$merge", bson.D{{Key: "into", Value: n.coll.Name()}, {Key: "whenMatched", Value: "fail"}}),
 	})
 	if err != nil {
 		return err
 	}
 	return cursor.Close(ctx)
+}
+
+// Forget removes the IDs of the executions from the stored notifications. It scans the collection, whose size is capped.
+func (n *Notifier) Forget(ctx context.Context, ids []string) error {
+	_, err := n.coll.UpdateMany(ctx, rawbson.Op("execution", rawbson.Op("$in", ids)), rawbson.Op("$unset", rawbson.Op("execution", "")))
+	return err
+}
+
+// Close ends KeepListening, and then calls Flush.
+func (n *Notifier) Close(ctx context.Context) error {
+	n.lingering.close()
+	return n.Flush(ctx)
 }
 
 // Flush waits until all pending notifications have been sent, or ctx is done.

@@ -44,7 +44,7 @@ func newFixture(t *testing.T, server *mongotest.Server) *fixture {
 func (s *fixture) listen(t *testing.T, opts ...*options.ClientOptions) *listener {
 	t.Helper()
 	l := &listener{notify.New(s.server.Client(t, opts...).Database(s.db.Name()), "", discardLogger), make(chan float64, 10_000)}
-	t.Cleanup(l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due }))
+	t.Cleanup(l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64, _ notify.Commit) { l.received <- due }))
 	l.awaitListening(t, true)
 	return l
 }
@@ -102,7 +102,7 @@ func TestListenerRecreatesCollection(t *testing.T) {
 	l := s.listen(t)
 	require.Equal(t, []string{notify.Collection}, s.collectionNames(t))
 	interrupted := make(chan struct{})
-	t.Cleanup(l.Listen(t.Context(), time.Minute, func(float64) {
+	t.Cleanup(l.Listen(t.Context(), time.Minute, func(float64, notify.Commit) {
 		if !l.IsListening() {
 			select { // keeps the listener from recreating the collection before drop has returned
 			case interrupted <- struct{}{}:
@@ -189,7 +189,7 @@ func TestListenerLeavesUnrelatedCollectionUnchanged(t *testing.T) {
 	require.NoError(t, err)
 	var logs mongotest.LogBuffer
 	notifier := notify.New(s.db, "", slog.New(slog.NewTextHandler(&logs, nil)))
-	leave := notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
+	leave := notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64, notify.Commit) {})
 	awaitFirstLine(t, &logs)
 	require.False(t, notifier.IsListening())
 	<-time.After(500 * time.Millisecond) // the listener retries meanwhile, and must not log again
@@ -209,7 +209,7 @@ func TestSingleConnectionClientFallsBackToPolling(t *testing.T) {
 	sent := mongotest.Commands{IncludeNotifier: true}
 	client := s.server.Client(t, options.Client().SetMaxPoolSize(1).SetMonitor(sent.Monitor()))
 	notifier := notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil)))
-	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
+	defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64, notify.Commit) {})()
 	awaitFirstLine(t, &logs)
 	require.False(t, notifier.IsListening())
 	require.NoError(t, client.Ping(t.Context(), nil))
@@ -225,7 +225,7 @@ func TestListenersPerClientAreLimited(t *testing.T) {
 	for i := range 8 {
 		var logs mongotest.LogBuffer
 		notifier := notify.New(client.Database(s.db.Name()), fmt.Sprint("store", i), slog.New(slog.NewTextHandler(&logs, nil)))
-		defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})()
+		defer notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64, notify.Commit) {})()
 		require.Eventually(t, func() bool { return notifier.IsListening() || logs.LineCount() > 0 }, time.Minute, time.Millisecond)
 		if notifier.IsListening() {
 			listening++
@@ -271,7 +271,7 @@ func TestListenWhilePoolIsBusy(t *testing.T) {
 
 	var logs mongotest.LogBuffer
 	l := &listener{notify.New(client.Database(s.db.Name()), "", slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 10_000)}
-	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })()
+	defer l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64, _ notify.Commit) { l.received <- due })()
 	l.awaitListening(t, true)
 	close(release)
 	s.sender.Notify(2)

@@ -23,7 +23,7 @@ func startListening(t *testing.T, db *mongo.Database, prefix string) (notifier *
 	t.Helper()
 	var logs mongotest.LogBuffer
 	notifier = notify.New(db, prefix, slog.New(slog.NewTextHandler(&logs, nil)))
-	leave = notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64) {})
+	leave = notifier.Listen(context.WithoutCancel(t.Context()), time.Minute, func(float64, notify.Commit) {})
 	require.Eventually(t, func() bool { return notifier.IsListening() || logs.LineCount() > 0 }, mongotest.Timeout, time.Millisecond)
 	return notifier, leave
 }
@@ -98,7 +98,7 @@ func TestHighLatencyServer(t *testing.T) {
 	}
 	var logs mongotest.LogBuffer
 	l := &listener{distant(t, slog.New(slog.NewTextHandler(&logs, nil))), make(chan float64, 100)}
-	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) { l.received <- due })
+	leave := l.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64, _ notify.Commit) { l.received <- due })
 	l.awaitListening(t, true)
 	t.Run("Sends", func(t *testing.T) {
 		sender := distant(t, discardLogger)

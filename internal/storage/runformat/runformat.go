@@ -142,6 +142,8 @@ type GenerationState struct {
 	Accepted       Accepted      `json:"accepted,omitzero"`    // read it with CurrentAccepted
 	// CancelledAfterTimeout means that Cancel was called when the run had already timed out, which leaves no other trace.
 	CancelledAfterTimeout bool `json:"cancelled_after_timeout,omitempty"`
+	// LastCheckpoint is the document of a DONE run's last checkpoint, if the final commit has stored it. Read it with runlog.Store.Read.
+	LastCheckpoint []byte `json:"last_checkpoint,omitempty"`
 }
 
 // ChildWaits counts the children for which the run has called Child.Wait. An older run may lack the count.

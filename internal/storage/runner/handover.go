@@ -36,6 +36,9 @@ func (r *Runner[T]) Reserve() *Reservation[T] {
 	return &Reservation[T]{runner: st, reservedAt: now, takeWait: context.AfterFunc(st.inFlightWriteCtx, st.activeLeasesAndWorkers.Done)}
 }
 
+// Context returns the ctx for the write, which ends when Run stops waiting for it.
+func (res *Reservation[T]) Context() context.Context { return res.runner.inFlightWriteCtx }
+
 // HandOver passes the lease to the runner, which measures the lease's age from the call of Reserve. It returns false if
 // Run has stopped waiting for the reservation, or the lease is overdue for a renewal. The caller must then release the
 // lease.

@@ -4,11 +4,16 @@ import (
 	"strings"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+
+	"github.com/execstore/mongostore/internal/storage/notify"
 )
 
 // IsNotifierCommand reports whether command targets a notifier's bell collection, through which processes
-// wake each other.
+// wake each other, or is a notifier's read for the end of a transaction.
 func IsNotifierCommand(command bson.Raw) bool {
+	if comment, _ := command.Lookup("comment").StringValueOK(); comment == notify.VisibilityComment {
+		return true
+	}
 	collection, ok := command.Lookup("collection").StringValueOK() // getMore names its collection in this field
 	if first, err := command.IndexErr(0); err == nil && !ok {
 		collection, _ = first.Value().StringValueOK()

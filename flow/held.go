@@ -1,0 +1,72 @@
+package flow
+
+import (
+	"time"
+
+	"github.com/execstore/mongostore/internal/runs/runlog"
+	"github.com/execstore/mongostore/internal/storage/runformat"
+)
+
+// A step's checkpoint must be durable before the run's next effect, and no sooner. So the function briefly holds a small result in the
+// pipeline. If an action follows, that checkpoint and the action's record share an insert. If the function succeeds, the commit that makes
+// the run DONE carries it. Any other call or outcome stores it first, so a replay finds all checkpoints in the collection.
+
+const (
+	maxHeldBytes = 2 << 10
+	maxHoldTime  = 5 * time.Millisecond
+)
+
+// mayHold reports whether the branch may continue before the step's checkpoint is stored.
+//
+// An insert decides between two processes that have both attempted a step, and a commit does not. So only the step's very first attempt
+// qualifies: the run began clean, and has no trace of the step. A slot and a stream's items are settled by the checkpoint, so it must
+// precede them, and a schedule has effects between its calls.
+func (c *Context) mayHold(s *step, cp *checkpoint) bool {
+	a := c.activation
+	_, wasReached := a.initial.Calls[cp.Name]
+	isFirstAttempt := a.clean.beganClean && !wasReached && cp.Attempts == 1
+	isSmallResult := cp.Kind == runlog.KindResult && cp.Data.Size() <= maxHeldBytes
+	return isFirstAttempt && isSmallResult && len(c.path) == 0 && s.role != runformat.UndoRole &&
+		s.Ticket == (Ticket{}) && cp.StreamAttempt == 0 && !a.initial.holdsSchedule()
+}
+
+func (c *Context) hold(cp *checkpoint) {
+	a := c.activation
+	c.stopIf(a.pipeline.enqueue(cp, max(a.pipelineDelay, maxHoldTime)))
+	c.held = cp
+	a.recordNewCheckpoint(cp)
+	c.cancelGuard.gotNewCheckpoint()
+}
+
+// storeHeldCheckpoint waits until the checkpoint that the branch holds, if any, is durable.
+func (c *Context) storeHeldCheckpoint() {
+	if c.held != nil {
+		c.held = nil
+		c.stopIf(c.activation.pipeline.flush())
+	}
+}
+
+// sharesInsertWithHeld reports whether the step's next write is the record of an action, which can follow the held checkpoint.
+func (c *Context) sharesInsertWithHeld(s *step) bool {
+	return c.held != nil && s.needsRecord() && s.Ticket == (Ticket{})
+}
+
+// storeAfterHeld stores cp and the held checkpoint with one insert.
+func (c *Context) storeAfterHeld(cp *checkpoint) {
+	c.held = nil
+	c.stopIf(c.activation.pipeline.enqueue(cp, maxHoldTime))
+	c.flushPipeline()
+	c.activation.recordNewCheckpoint(cp)
+}
+
+// closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may carry,
+// and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
+func (a *activation) closePipeline(o outcome) (carried *checkpoint, _ error) {
+	a.pipeline.close()
+	mayCarry := o.returned && o.status == runformat.Done && o.held != nil && !a.hasFailed() &&
+		len(a.view.latest().ChildQueues) == 0 && !a.stream.LogExists()
+	if mayCarry && a.pipeline.withhold(o.held) {
+		return o.held, nil
+	}
+	return nil, a.pipeline.flush()
+}

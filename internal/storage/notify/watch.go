@@ -1,0 +1,131 @@
+package notify
+
+import (
+	"context"
+	"hash/crc32"
+	"sync"
+	"time"
+)
+
+// A topic is something that a caller waits for, such as the end of one run. A notification holds only hashes of topics, and says no more
+// than that their watchers should read again.
+
+type watcher struct{ onChange func() }
+
+type watchers struct {
+	mu     sync.Mutex
+	byHash map[uint32]map[*watcher]bool
+}
+
+func hashTopic(topic string) uint32 { return crc32.ChecksumIEEE([]byte(topic)) }
+
+// Watch calls onChange whenever the topic may have changed, and whenever the result of IsPrompt may have, until stop is called. onChange
+// must not block. Changes in other processes arrive only while the Notifier listens.
+func (n *Notifier) Watch(topic string, onChange func()) (stop func()) {
+	w := &watcher{onChange}
+	hash := hashTopic(topic)
+	all := &n.watchers
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.byHash[hash] == nil {
+		all.byHash[hash] = map[*watcher]bool{}
+	}
+	all.byHash[hash][w] = true
+	return func() {
+		all.mu.Lock()
+		defer all.mu.Unlock()
+		delete(all.byHash[hash], w)
+		if len(all.byHash[hash]) == 0 {
+			delete(all.byHash, hash)
+		}
+	}
+}
+
+// NotifyWatchers asynchronously tells the watchers of the topic in every process that it has changed.
+func (n *Notifier) NotifyWatchers(topic string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.enqueueLocked(func(m *notification) {
+		if len(m.topics) < maxTopics {
+			m.topics = append(m.topics, hashTopic(topic))
+		}
+	})
+}
+
+// NotifySoleWatcher is like NotifyWatchers, for a topic that only one process watches. It sends nothing if that is this process.
+func (n *Notifier) NotifySoleWatcher(topic string) {
+	if !n.watchers.wake(hashTopic(topic)) {
+		n.NotifyWatchers(topic)
+	}
+}
+
+func (all *watchers) wake(hash uint32) (isWatched bool) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for w := range all.byHash[hash] {
+		w.onChange()
+	}
+	return len(all.byHash[hash]) > 0
+}
+
+func (all *watchers) wakeAll() {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for _, ofTopic := range all.byHash {
+		for w := range ofTopic {
+			w.onChange()
+		}
+	}
+}
+
+// IsPrompt reports whether watchers learn of changes in other processes without delay, in which case they may poll less often.
+func (n *Notifier) IsPrompt() bool { return n.IsListening() && !n.isInQuietPeriod.Load() }
+
+// listenLinger lets calls that follow each other share one cursor.
+const listenLinger = time.Second
+
+// lingeringListener is the one subscription of all callers of KeepListening.
+type lingeringListener struct {
+	mu      sync.Mutex
+	callers int
+	leave   func()      // nil unless subscribed
+	expiry  *time.Timer // nil until the first release
+	leaving sync.WaitGroup
+}
+
+// KeepListening makes the Notifier listen until shortly after release is called.
+func (n *Notifier) KeepListening() (release func()) {
+	l := &n.lingering
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.callers++
+	if l.leave == nil {
+		l.leave = n.Listen(context.Background(), listenLinger, func(float64, Commit) {})
+	}
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.callers--
+		if l.expiry == nil {
+			l.expiry = time.AfterFunc(listenLinger, func() { l.leaveIf(func() bool { return l.callers == 0 }) })
+		}
+		l.expiry.Reset(listenLinger)
+	}
+}
+
+func (l *lingeringListener) leaveIf(isOver func() bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.leave != nil && isOver() {
+		l.leaving.Go(l.leave)
+		l.leave = nil
+	}
+}
+
+// close takes at most listenLinger.
+func (l *lingeringListener) close() {
+	l.leaveIf(func() bool { return true })
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.leaving.Wait()
+}
