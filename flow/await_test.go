@@ -102,7 +102,8 @@ func TestAskBesideASlowStepNeedsNoPoll(t *testing.T) {
 	release := make(chan struct{})
 	step, begun := slowStep(release)
 	answer := func(c *flow.Context) error { return flow.Answer(c, "double", 0, func(n int) int { return 2 * n }) }
-	withWebAndWorker(t, inParallel(step, inOrder(answer, answer, waitFor("never"))), func(f *fixture, web, _ *process, w *flow.Workflow[int, int]) {
+	fn := inParallel(step, inOrder(answer, answer, waitFor("never")))
+	withWebAndWorker(t, fn, func(f *fixture, web, _ *process, w *flow.Workflow[int, int]) {
 		defer close(release)
 		start(f, w, "r", 0)
 		awaitClosed(f, begun)
@@ -218,6 +219,9 @@ func TestWorkerClaimsANamedRunWithOneCommand(t *testing.T) {
 		targets := slices.DeleteFunc(targetsExceptPolls(worker.sent), func(target string) bool { return !isForTheRun(target) })
 		require.Equal(t, []string{"findAndModify flow_executions", "update flow_executions"}, targets)
 		require.Equal(t, []string{"a", "b"}, steps.all())
+
+		claim := commandsTo(worker.sent, "findAndModify flow_executions")[0]
+		require.LessOrEqual(t, mongotest.Explain(t, f.client.Database(f.db), claim).DocsExamined, int64(1))
 
 		require.Positive(t, countNotifications(f, bson.M{"execution": "alice"}))
 		require.NoError(t, web.Erase(f.ctx(), "alice"))

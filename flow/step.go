@@ -82,8 +82,8 @@ type StepInfo struct {
 	Kept []string
 }
 
-// Step calls fn until it succeeds, stores its result as a checkpoint, and returns the result as decoded from that checkpoint. A replay
-// returns the stored result without calling fn. Results are JSON by default; see docs/values.md.
+// Step calls fn until it succeeds, and returns its result as decoded from the step's checkpoint. That checkpoint is durable before the next
+// call has any effect. A replay returns the stored result without calling fn. Results are JSON by default; see docs/values.md.
 //
 // fn executes at least once, and again after an error or a crash. So pass IdempotencyKey(ctx) to the service that fn calls, which can then
 // ignore a repeated request. fn must not use c. Its ctx ends when the attempt returns or exceeds StepOptions.Timeout, if the engine loses

@@ -61,6 +61,25 @@ var busRunTests = tests{
 		}
 	},
 
+	"IsWokenByATransactionOfTheDriver": func(t *testing.T, b *bundle) {
+		bus := b.unpolledBus(t)
+		got := make(chan string, 100)
+		handle := func(_ context.Context, e outbox.Event[placed]) error { got <- e.Payload.Order; return nil }
+		subscribe(t, bus, "h", handle, outbox.SubscribeOptions{})
+		startBus(t, bus)
+		session, err := b.client.StartSession()
+		require.NoError(t, err)
+		defer session.EndSession(context.Background())
+
+		_, err = session.WithTransaction(t.Context(), func(ctx context.Context) (any, error) {
+			defer waitUntilIdle()
+			return nil, bus.Publish(ctx, outbox.PublishOptions{}, placed{Order: "slow"})
+		})
+
+		require.NoError(t, err)
+		require.Equal(t, "slow", mongotest.Receive(t, got))
+	},
+
 	"IsWokenByTheTransactionOfAnotherStore": func(t *testing.T, b *bundle) { // such as that of a step of flow
 		bus := b.unpolledBus(t)
 		got := make(chan string, 100)

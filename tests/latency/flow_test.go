@@ -3,6 +3,7 @@ package latency_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"strconv"
 	"testing"
 	"time"
@@ -55,6 +56,9 @@ func (s *service) timeOfCall(c *flow.Context, call func() (int, error)) (int, er
 	if err != nil {
 		return 0, err
 	}
+	if err := flow.Parallel(c); err != nil { // stores the step's checkpoint, so that call shares no write with it
+		return 0, err
+	}
 	if _, err := call(); err != nil {
 		return 0, err
 	}
@@ -91,6 +95,14 @@ func (s *service) register(e *flow.Engine) map[string]*flow.Workflow[int, int] {
 	add("action", func(c *flow.Context, _ int) (int, error) {
 		return s.timeOfCall(c, func() (int, error) { return charge.Do(c, "card", 0) })
 	})
+	add("three actions", func(c *flow.Context, _ int) (int, error) {
+		return s.timeOfCall(c, func() (_ int, err error) {
+			for i := 0; i < 3 && err == nil; i++ {
+				_, err = charge.Do(c, strconv.Itoa(i), 0)
+			}
+			return 0, err
+		})
+	})
 	add("child", func(c *flow.Context, _ int) (int, error) {
 		return s.timeOfCall(c, func() (int, error) { return flow.RunChild(c, workflows["steps"], c.ChildID("one"), 1) })
 	})
@@ -109,6 +121,7 @@ func (s *service) register(e *flow.Engine) map[string]*flow.Workflow[int, int] {
 			<-gate
 			return 0, nil
 		})
+		err = errors.Join(err, flow.Parallel(c)) // waits for the step's checkpoint
 		return s.now(), err
 	})
 	return workflows
@@ -161,8 +174,9 @@ func TestWritesOfWorkflows(t *testing.T) {
 		return s.now() - began
 	})
 	for workflow, path := range map[string]string{
-		"action": "An action, until the next step begins",
-		"child":  "`RunChild` of a run with one step, until the next step begins",
+		"action":        "An action, until the next step begins",
+		"three actions": "Three actions, until the next step begins",
+		"child":         "`RunChild` of a run with one step, until the next step begins",
 	} {
 		s.checkPath(t, path, func(t *testing.T, caller process) int {
 			_, handle := s.start(t, caller, workflow, 0)
