@@ -13,7 +13,6 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/runs/limits"
-	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
 // Limit restricts the concurrency and the rate of the runs and steps that name it in a Ticket, across all engines of a queue. Declare it in
