@@ -150,7 +150,8 @@ func (a *activation) executeAndCommit() error {
 		return err
 	}
 	err = a.commitOutcome(o, carried)
-	return cmp.Or(err, a.pipeline.flush()) // if no commit has carried the checkpoint, even a late one keeps its step from repeating
+	_ = a.pipeline.flush() // if no commit has carried the checkpoint, even a late one keeps its step from repeating
+	return err
 }
 
 // ackObsoleteEvent acks an event that r no longer needs. It commits r along with the ack, so that the ack fails if r was a stale read.

@@ -66,6 +66,7 @@ func (e *Engine) announceReplies(before, r *run) {
 }
 
 const (
+	minResponseTime       = 2 * time.Millisecond // no run finishes or replies sooner after a write
 	minResultPollInterval = 20 * time.Millisecond
 	maxResultPollInterval = time.Second
 )
@@ -85,7 +86,7 @@ func (e *Engine) await(
 			release()
 		}
 	}()
-	if began.Sub(writtenAt) < minResultPollInterval { // otherwise the run may be over, and one read needs no listener
+	if began.Sub(writtenAt) < minResponseTime { // otherwise the run may be over, and one read needs no listener
 		listen()
 		poll.Reset(time.Until(nextPollTime(began, 0)))
 	}

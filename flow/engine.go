@@ -84,7 +84,7 @@ type Engine struct {
 	loadsByRunID       sync.Map // the reads of Ask that are in flight
 	streams            *runlog.Streams
 	histories          runlog.HistoryCache
-	interruptibles     interruptiblePoll
+	changePoll         changePoll
 	activationsByRunID sync.Map // the activations in progress, by run ID
 	otherQueues        sync.Map // the queues of parents and children in other engines, by name
 

@@ -26,7 +26,7 @@ type Internals struct {
 
 	// Activate handles a wake event without a relay.
 	Activate func(ctx context.Context, event mongostore.OutboxEntry) error
-	// ReadVersions reads the versions of runs, as the engine's poll does for runs that have an interruptible step.
+	// ReadVersions reads the versions of runs, as the engine's poll does for runs that wait for a slot or have an interruptible step.
 	ReadVersions func(ctx context.Context, ids []string) (map[string]int64, error)
 }
 

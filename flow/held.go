@@ -14,6 +14,8 @@ import (
 const (
 	maxHeldBytes = 2 << 10
 	maxHoldTime  = 5 * time.Millisecond
+	// maxCarryTime is when a carried checkpoint is inserted too. The commit may be waiting for a transaction that has locked the run.
+	maxCarryTime = 100 * time.Millisecond
 )
 
 // mayHold reports whether the branch may continue before the step's checkpoint is stored.
@@ -61,11 +63,14 @@ func (c *Context) storeAfterHeld(cp *checkpoint) {
 
 // closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may carry,
 // and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
+//
+// A child does not carry an action's result. During a deploy, a process that reads only the collection would conclude that the action has
+// not run, and let a rewind of the parent repeat it.
 func (a *activation) closePipeline(o outcome) (carried *checkpoint, _ error) {
 	a.pipeline.close()
 	mayCarry := o.returned && o.status == runformat.Done && o.held != nil && !a.hasFailed() &&
-		len(a.view.latest().ChildQueues) == 0 && !a.stream.LogExists()
-	if mayCarry && a.pipeline.withhold(o.held) {
+		len(a.view.latest().ChildQueues) == 0 && !a.stream.LogExists() && (a.initial.ParentID == "" || !isSuccessfulAction(o.held))
+	if mayCarry && a.pipeline.postpone(o.held, max(a.pipelineDelay, maxCarryTime)) {
 		return o.held, nil
 	}
 	return nil, a.pipeline.flush()

@@ -132,6 +132,38 @@ func TestHeldCheckpointIsStoredIfTheRunCannotFinish(t *testing.T) {
 	})
 }
 
+func TestCarriedCheckpointIsInsertedIfItsCommitIsSlow(t *testing.T) {
+	mongotest.SkipIfShort(t, "is a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, proxy := engineBehindProxy(f, flow.Options{})
+		*internalsOf(e).PipelineDelay = 0
+		release := make(chan struct{})
+		start(f, registerProcedure(e, "w", func(c *flow.Context) error {
+			return new(stepJournal).do(c, "a", func() { proxy.OnRequest(mongotest.Once(mongotest.Hold(release), "update")) })
+		}), "r", 0)
+		drained := f.drainAside(e)
+
+		pollUntil(f, "the step is stored", func() bool { return countStoredCheckpoints(f, "r") == 1 })
+		close(release)
+		f.awaitClosed(drained)
+
+		f.requireStatus(e, "r", "DONE")
+		require.Equal(t, resultsOf("a"), f.checkpoints(e, "r"))
+	})
+}
+
+func TestChildDoesNotCarryTheResultOfAnAction(t *testing.T) {
+	mongotest.SkipIfShort(t, "is a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e := withHeldQueue(f.engine(flow.Options{}))
+		child := registerProcedure(e, "child", registerJournalledAction(e, new(stepJournal))("charge"))
+		start(f, registerProcedure(e, "w", func(c *flow.Context) error { _, err := flow.RunChild(c, child, "child", 0); return err }), "r", 0)
+		f.drain(e)
+
+		require.Equal(t, 2, countStoredCheckpoints(f, "child"))
+	})
+}
+
 func TestEveryReaderSeesACarriedCheckpoint(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {

@@ -183,16 +183,22 @@ func (p *checkpointPipeline) close() {
 	p.isClosed = true
 }
 
-// withhold stops the timer if cp is the only queued checkpoint, and is not in flight. Then only an explicit flush inserts it.
-func (p *checkpointPipeline) withhold(cp *checkpoint) bool {
+// postpone delays the insert of cp, and reports true, if cp is the only queued checkpoint and is not in flight.
+func (p *checkpointPipeline) postpone(cp *checkpoint, delay time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.queued) == 1 && p.queued[0] == cp && p.flushTimer != nil && p.flushTimer.Stop()
+	isWaiting := len(p.queued) == 1 && p.queued[0] == cp && p.flushTimer != nil && p.flushTimer.Stop()
+	if isWaiting {
+		p.flushTimer.Reset(delay)
+	}
+	return isWaiting
 }
 
-// dropCarried empties the queue after the final commit, which has stored any checkpoint that was left.
+// dropCarried cancels a postponed insert, because the final commit has stored its checkpoint.
 func (p *checkpointPipeline) dropCarried() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.queued = nil
+	if p.flushTimer != nil && p.flushTimer.Stop() {
+		p.queued = nil
+	}
 }

@@ -23,7 +23,7 @@ import (
 type runSyncer struct {
 	activation     *activation
 	mayHaveChanged atomic.Bool  // another caller may have committed the run since the syncer last read it
-	polledVersion  atomic.Int64 // the highest version that interruptiblePoll has found
+	polledVersion  atomic.Int64 // the highest version that changePoll has found
 
 	mu        sync.Mutex
 	wakeups   chan struct{} // asks the goroutine to check the run; nil until that goroutine starts
@@ -37,6 +37,8 @@ const (
 	// make it unnecessary.
 	syncBatchDelay = 2 * time.Millisecond
 	syncRetryDelay = 100 * time.Millisecond
+	// slotPollInterval applies while notifications are not prompt, as under load behind a router. An admitted slot is idle meanwhile.
+	slotPollInterval = 50 * time.Millisecond
 )
 
 // noteChange records that another caller may have committed the run.
@@ -81,7 +83,7 @@ func (k *runSyncer) stop() {
 
 func (k *runSyncer) run(ctx context.Context) {
 	a := k.activation
-	defer a.interruptibles.add(k)()
+	defer a.changePoll.add(k)()
 	var backoff mongox.Backoff
 	for {
 		select {
@@ -127,15 +129,14 @@ func (k *runSyncer) readChanges() error {
 	return err
 }
 
-// interruptiblePoll finds the cancellations whose notifications are lost. It polls all runs that have an interruptible attempt with a
-// single query.
-type interruptiblePoll struct {
+// changePoll finds the cancellations and admissions of which no notification tells an engine. It polls all its runs with a single query.
+type changePoll struct {
 	mu          sync.Mutex
 	byRun       map[string]*runSyncer
 	stopPolling context.CancelFunc // ends the polling goroutine; nil while byRun is empty
 }
 
-func (w *interruptiblePoll) add(k *runSyncer) (remove func()) {
+func (w *changePoll) add(k *runSyncer) (remove func()) {
 	a := k.activation
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -158,10 +159,14 @@ func (w *interruptiblePoll) add(k *runSyncer) (remove func()) {
 	}
 }
 
-func (w *interruptiblePoll) poll(ctx context.Context, e *Engine) {
+func (w *changePoll) poll(ctx context.Context, e *Engine) {
 	var backoff mongox.Backoff
-	for wait.For(ctx, e.fallbackPollInterval) {
-		syncers := w.syncersToPoll()
+	for interruptsPolledAt := time.Now(); wait.For(ctx, slotPollInterval); {
+		pollsInterrupts := time.Since(interruptsPolledAt) >= e.fallbackPollInterval
+		if pollsInterrupts {
+			interruptsPolledAt = time.Now()
+		}
+		syncers := w.syncersToPoll(!e.notifications.AreNotificationsPrompt(), pollsInterrupts)
 		if len(syncers) == 0 {
 			continue
 		}
@@ -189,13 +194,17 @@ func (q *queue) readVersions(ctx context.Context, ids []string) (map[string]int6
 	return versions, err
 }
 
-func (w *interruptiblePoll) syncersToPoll() map[string]*runSyncer {
+func (w *changePoll) syncersToPoll(pollsSlots, pollsInterrupts bool) map[string]*runSyncer {
 	w.mu.Lock()
 	all := maps.Clone(w.byRun)
 	w.mu.Unlock()
-	maps.DeleteFunc(all, func(_ string, k *runSyncer) (isIdle bool) {
-		k.activation.locked(func() { isIdle = len(k.activation.interruptions.cancelByAttempt) == 0 })
-		return isIdle
+	maps.DeleteFunc(all, func(_ string, k *runSyncer) bool {
+		a := k.activation
+		var isPolled bool
+		a.locked(func() {
+			isPolled = pollsSlots && a.tickets.branchesAwaitingSlots > 0 || pollsInterrupts && len(a.interruptions.cancelByAttempt) > 0
+		})
+		return !isPolled
 	})
 	return all
 }
