@@ -89,7 +89,7 @@ DRIVER_TESTS    = TestAppend|TestTransactionalHandlers|TestWorkflowContinuesOnAn
 CORE_CONTRACT = Commit|Load|Claims|Timers
 CORE_STORE    = TestNothingIsAcknowledged|TestWriteConcernMatchesTopology|TestWriteWhenHelloIsLost|WriteOnlyUser|TestWorkflowContinues
 CORE_OUTBOX   = ^(TestAppend|TestClaim|TestFinish|TestTransaction|TestTransactionalHandlers|TestServerErrorsInATransaction)$$
-CORE_FLOW     = TestCheckpointQueryCost|TestLimitQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives
+CORE_FLOW     = TestCheckpointQueryCost|TestLimitQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives|ClaimsANamedRun
 CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
 
 # Non-empty if PKGS or TESTFLAGS changes which tests run. The budget and the other modules are then skipped.

@@ -335,7 +335,8 @@ func (s *Store) selectClaimableExecutions(ctx context.Context, docs []bson.Raw) 
 		case document.IsBlockingLease(lease, now), !pausedAt(doc).IsZero(), n+len(l.Timers)+len(malformed) == 0:
 			notDue = append(notDue, id)
 		default:
-			simple := len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
+			// A standalone's crash can undo another library's commit, which has no ID. Its next event then gets the same sequence number.
+			simple := l.observed.HasCommitID && len(malformed) == 0 && !l.hasMoreDueEntries && n <= document.MaxFastPathEntries &&
 				(len(l.Timers) == 0 || l.observed.Timers != nil)
 			free := rawbson.IsMissing(lease) && lease.Type != bson.TypeUndefined // BSON undefined counts as a lease, because MongoDB 8 does not match it with {lease: null}
 			claimable = append(claimable, claimableExecution{l, simple && free, len(malformed) > 0, doc.Lookup("due_at")})

@@ -264,9 +264,9 @@ func (f flowSupport) DeleteIfUnchanged(ctx context.Context, run Execution) (isDe
 	return true, f.deleteMovedIDsOf(ctx, h.ID, h.Version)
 }
 
-// LoadHandedOver fills run without a read, if the commit that emitted the handler's event also took the lease (a handover).
-// ctx is the handler's context. The returned times say when that commit was sent. The filled value is as current as a read
-// that began at that time. ok is false if the caller must load the run instead, for example because a claim took the lease.
+// LoadHandedOver fills run without a read, if the write that took the lease has supplied it: the commit that emitted the handler's
+// event (a handover), or a claim by name. ctx is the handler's context. The returned times say when that write was sent. The filled
+// value is as current as a read that began at that time. ok is false if the caller must load the run instead.
 func (f flowSupport) LoadHandedOver(ctx context.Context, id string, run Execution) (byConfigClock, bySystemClock time.Time, ok bool) {
 	sc := f.leaseScopeFor(ctx, id)
 	if sc == nil || sc.lease.handover == nil || sc.lease.numEntries() > 1 { // an earlier handler may have committed

@@ -247,7 +247,7 @@ func (a *activation) loadRun(event mongostore.OutboxEntry) error {
 		v.readAtSystemTime = time.Now()
 		return a.runs.Load(a.ctx, event.ExecutionID, a.initial) // read from the database: the copy that Store.Update caches may predate a Cancel
 	}
-	if a.initial.isAtFirstWakeEvent() && a.isFirstDelivery() { // this is the run's first lease, so no checkpoint can exist yet
+	if a.initial.isAtFirstWakeEvent() && a.isFirstDelivery() { // a queue counts every attempt, so no engine can have stored a checkpoint
 		a.history = &runlog.History{ID: a.initial.generationID()}
 	}
 	return nil

@@ -220,8 +220,11 @@ func TestWorkerClaimsANamedRunWithOneCommand(t *testing.T) {
 		require.Equal(t, []string{"findAndModify flow_executions", "update flow_executions"}, targets)
 		require.Equal(t, []string{"a", "b"}, steps.all())
 
+		client, database := f.server.Database(t) // without the plans that earlier tests have cached
+		_, err := client.Database(database).Collection("flow_executions").InsertMany(f.ctx(), []bson.M{{"_id": "alice"}, {"_id": "bob"}})
+		require.NoError(t, err)
 		claim := commandsTo(worker.sent, "findAndModify flow_executions")[0]
-		require.LessOrEqual(t, mongotest.Explain(t, f.client.Database(f.db), claim).DocsExamined, int64(1))
+		require.EqualValues(t, 1, mongotest.Explain(t, client.Database(database), claim).DocsExamined)
 
 		require.Positive(t, countNotifications(f, bson.M{"execution": "alice"}))
 		require.NoError(t, web.Erase(f.ctx(), "alice"))

@@ -11,6 +11,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -90,6 +91,7 @@ func insertDue(t *testing.T, executions *mongo.Collection, n int, outbox func(i 
 			docs = append(docs, bson.D{
 				{Key: "_id", Value: fmt.Sprintf("x-%07d", i*7919%n)}, {Key: "outbox", Value: outbox(i)}, {Key: "spawns", Value: bson.A{}},
 				{Key: "timers", Value: bson.D{}}, {Key: "due_at", Value: 1 + float64(i)/1000},
+				{Key: "version", Value: 1}, {Key: "commits", Value: bson.M{document.SlotKey(1): bson.ObjectID(document.NewCommitID(1))}},
 			})
 		}
 		_, err := executions.InsertMany(t.Context(), docs, options.InsertMany().SetOrdered(false))

@@ -18,7 +18,7 @@ import (
 // exerciseClaims checks that Claim finds every due execution and leases it to only one caller.
 func exerciseClaims(t *testing.T, h *harness) {
 	run(t, h.withIndexes, claimTests)
-	run(t, h.withIndexes, claimMajorityTests)
+	run(t, h.withIndexes, claimRollbackTests)
 }
 
 var claimTests = tests{

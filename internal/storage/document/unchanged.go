@@ -17,15 +17,17 @@ import (
 
 // Observed is the part of a document that a claim has read and that later filters compare.
 type Observed struct {
-	Version  int64
-	CommitID CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
-	Timers   bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
+	Version     int64
+	CommitID    CommitID // ID of the commit that created Version; zero if absent, or if the execution has dead letters
+	Timers      bson.Raw // the timers field; nil if it is larger than MaxFastPathTimerBytes or no timer is due
+	HasCommitID bool     // false if another library has created Version
 }
 
 func observe(r *Reader) (o Observed) {
 	o.Version, _ = rawbson.WholeNumber(r.Field("version"))
 	id := readCommitIDForVersion(r.Field("commits"), o.Version)
-	if id.IsForVersion(o.Version) && rawbson.IsMissing(r.Field("dead_at")) {
+	o.HasCommitID = id.IsForVersion(o.Version)
+	if o.HasCommitID && rawbson.IsMissing(r.Field("dead_at")) {
 		o.CommitID = id
 	}
 	return o

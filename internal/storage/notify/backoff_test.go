@@ -70,7 +70,7 @@ func TestListenerWakesSubscribersDuringAQuietPeriod(t *testing.T) {
 	}{{200, 4}, {1000, 20}, {int64(1 << 62), 20}, {-1, 0}, {"x", 0}, {nil, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			wakeups := 0
-			n := &Notifier{subscribers: map[*subscriber]bool{{func(float64, Commit) { wakeups++ }}: true}}
+			n := &Notifier{subscribers: map[*subscriber]bool{{onNotify: func(float64, Commit) { wakeups++ }}: true}}
 			n.pauseBetweenReads(t.Context(), 1, parseNotification(rawbson.MustMarshal(bson.D{{Key: "quiet_ms", Value: c.announced}})).quiet)
 			require.Equal(t, c.wakeups, wakeups)
 		})

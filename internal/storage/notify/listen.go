@@ -26,9 +26,10 @@ const (
 	maxCloseBackoff      = time.Second
 )
 
-// subscriber wraps the callback of one Listen call, because a func cannot be a map key.
+// subscriber is one call of Listen, or all callers of KeepListening.
 type subscriber struct {
-	onNotify func(due float64, commit Commit)
+	onNotify      func(due float64, commit Commit)
+	isForWatchers bool
 }
 
 // Listen calls onNotify with the due time of each notification, until ctx is done or the returned function, leave, is called. It also
@@ -38,7 +39,10 @@ type subscriber struct {
 // All listeners share one cursor. The last listener's call to leave waits for that cursor to close, for at
 // most the shorter of grace and maxCursorCloseWait.
 func (n *Notifier) Listen(ctx context.Context, grace time.Duration, onNotify func(due float64, commit Commit)) (leave func()) {
-	e := &subscriber{onNotify}
+	return n.subscribe(ctx, grace, &subscriber{onNotify: onNotify})
+}
+
+func (n *Notifier) subscribe(ctx context.Context, grace time.Duration, e *subscriber) (leave func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.subscribers[e] = true
@@ -69,10 +73,22 @@ func (n *Notifier) unsubscribe(sub *subscriber, grace time.Duration) {
 	stop := func(time.Duration) {}
 	delete(n.subscribers, sub)
 	if len(n.subscribers) == 0 {
+		n.listening.Store(false)
 		stop = n.stopListening
 	}
 	n.mu.Unlock()
 	stop(grace)
+}
+
+func (n *Notifier) servesOnlyWatchers() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for sub := range n.subscribers {
+		if !sub.isForWatchers {
+			return false
+		}
+	}
+	return true
 }
 
 // IsListening reports whether notifications are being received, in which case callers may poll less often.
@@ -130,12 +146,13 @@ func (n *Notifier) tailCollection(ctx, graceCtx context.Context) error {
 	if cursor.ID() == 0 {
 		return errCollectionEmpty
 	}
-	release, err := reserveListenerConnection(n.coll.Database().Client(), cursor)
+	release, err := reserveListenerConnection(listenerGroup{n.coll.Database().Client(), n.servesOnlyWatchers()}, cursor)
 	if err != nil {
 		return err
 	}
 	defer release()
-	defer context.AfterFunc(ctx, func() { n.unblockCursor(graceCtx) })()
+	cursorID := cursor.ID()
+	defer context.AfterFunc(ctx, func() { n.unblockCursor(graceCtx, cursorID) })()
 	defer n.markListeningInterrupted(ctx)
 	n.setListening(true)
 	var batch []notification
@@ -215,8 +232,17 @@ func (n *Notifier) markListeningInterrupted(ctx context.Context) {
 
 // unblockCursor sends a dummy notification to end the server's wait for new documents (getMore). The server
 // would otherwise keep waiting, even after the client disconnects or the cursor is killed.
-func (n *Notifier) unblockCursor(ctx context.Context) {
-	retryWithBackoff(ctx, func() error { return n.insertNotification(ctx, emptyNotification()) })
+//
+// If the user may not send, it kills the cursor, which would otherwise stay open after the getMore has been abandoned.
+func (n *Notifier) unblockCursor(ctx context.Context, id int64) {
+	retryWithBackoff(ctx, func() error {
+		err := n.insertNotification(ctx, emptyNotification())
+		if mongox.HasCode(err, mongox.CodeUnauthorized) {
+			n.pauseSending()
+			return n.killCursor(ctx, id)
+		}
+		return err
+	})
 }
 
 // retryWithBackoff calls send until it succeeds or ctx is done.

@@ -38,7 +38,7 @@ func TestChangeWakesOnlyItsWatchers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var woken []string
-		n := &Notifier{subscribers: map[*subscriber]bool{{func(float64, Commit) { woken = append(woken, "relay") }}: true}}
+		n := &Notifier{subscribers: map[*subscriber]bool{{onNotify: func(float64, Commit) { woken = append(woken, "relay") }}: true}}
 		n.watchers.byHash = map[uint32]map[*watcher]bool{}
 		n.listening.Store(true)
 		n.Watch("a", func() { woken = append(woken, "a") })

@@ -9,6 +9,7 @@
 package notify
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -213,6 +214,12 @@ func (n *Notifier) isCollectionUncapped(ctx context.Context) bool {
 	return true
 }
 
+func (n *Notifier) maySend() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return !time.Now().Before(n.sendPausedUntil)
+}
+
 func (n *Notifier) pauseSending() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -248,8 +255,7 @@ func (n *Notifier) Forget(ctx context.Context, ids []string) error {
 
 // Close ends KeepListening, and then calls Flush.
 func (n *Notifier) Close(ctx context.Context) error {
-	n.lingering.close()
-	return n.Flush(ctx)
+	return cmp.Or(n.lingering.close(ctx), n.Flush(ctx))
 }
 
 // Flush waits until all pending notifications have been sent, or ctx is done.

@@ -9,9 +9,14 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
-// maxListenersPerClient limits how many stores may listen for notifications through one mongo.Client, however
-// large its pool is. Each listener occupies a connection that other commands then cannot use.
-const maxListenersPerClient = 4
+// maxListenersPerGroup applies however large the client's pool is. Each listener occupies a connection that other commands then cannot use.
+const maxListenersPerGroup = 4
+
+// listenerGroup keeps the listeners that serve only watchers apart, so that a web server's calls cannot take the place of a relay.
+type listenerGroup struct {
+	client        *mongo.Client
+	isForWatchers bool
+}
 
 var (
 	errPoolTooSmall     = errors.New("connection pool is too small to listen for notifications: raise MaxPoolSize")
@@ -19,36 +24,37 @@ var (
 	errTooManyListeners = errors.New("too many stores on this client are already listening for notifications")
 )
 
-// listenersByClient counts, per client, the cursors that hold a connection to wait for notifications.
-var listenersByClient = struct {
+// listenerCounts counts the cursors that hold a connection to wait for notifications.
+var listenerCounts = struct {
 	sync.Mutex
-	count map[*mongo.Client]int
-}{count: map[*mongo.Client]int{}}
+	count map[listenerGroup]int
+}{count: map[listenerGroup]int{}}
 
 // reserveListenerConnection records that a listener occupies one of the client's connections, until release is
 // called. It fails if the client has too many listeners, or would have no connection left for other commands.
-func reserveListenerConnection(client *mongo.Client, cursor *mongo.Cursor) (release func(), err error) {
+func reserveListenerConnection(group listenerGroup, cursor *mongo.Cursor) (release func(), err error) {
 	// mongox.Pool learns the size of the client's connection pool from a cursor, normally that of a claim. Behind a router (mongos),
 	// claims have no cursor, so pass this one.
-	mongox.PoolOf(client).LearnSize(cursor)
+	mongox.PoolOf(group.client).LearnSize(cursor)
 	size, known := mongox.PoolSize(cursor)
-	listenersByClient.Lock()
-	defer listenersByClient.Unlock()
-	switch n := listenersByClient.count[client]; {
+	listenerCounts.Lock()
+	defer listenerCounts.Unlock()
+	total := listenerCounts.count[listenerGroup{group.client, false}] + listenerCounts.count[listenerGroup{group.client, true}]
+	switch {
 	case !known:
 		return nil, errPoolSizeUnknown
-	case n == maxListenersPerClient:
+	case listenerCounts.count[group] == maxListenersPerGroup:
 		return nil, errTooManyListeners
-	case uint64(n)+1 >= size:
+	case uint64(total)+1 >= size:
 		return nil, errPoolTooSmall
 	}
-	listenersByClient.count[client]++
+	listenerCounts.count[group]++
 	return func() {
-		listenersByClient.Lock()
-		defer listenersByClient.Unlock()
-		listenersByClient.count[client]--
-		if listenersByClient.count[client] == 0 {
-			delete(listenersByClient.count, client)
+		listenerCounts.Lock()
+		defer listenerCounts.Unlock()
+		listenerCounts.count[group]--
+		if listenerCounts.count[group] == 0 {
+			delete(listenerCounts.count, group)
 		}
 	}, nil
 }

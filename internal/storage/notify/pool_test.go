@@ -111,3 +111,21 @@ func TestHighLatencyServer(t *testing.T) {
 	require.Zero(t, logs.LineCount(), "a slow connection is not a full pool")
 	require.Empty(t, s.openCursors(t))
 }
+
+func TestWatchersTakeNoListenerFromARelay(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "creates many collections")
+	s := newFixture(t, mongotest.Standalone(t))
+	db := s.server.Client(t).Database(s.db.Name())
+	for i := range 4 {
+		watching := notify.New(db, fmt.Sprint("queue", i), discardLogger)
+		t.Cleanup(func() { require.NoError(t, watching.Close(context.Background())) })
+		defer watching.KeepListening()()
+		require.Eventually(t, watching.IsPrompt, mongotest.Timeout, time.Millisecond)
+	}
+
+	relay, leave := startListening(t, db, "relay")
+	defer leave()
+
+	require.True(t, relay.IsListening())
+}

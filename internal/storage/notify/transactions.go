@@ -20,7 +20,7 @@ import (
 const (
 	minVisibilityDelay = 4 * time.Millisecond // later reads follow whenever the time waited has grown by a third
 	maxVisibilityWait  = 5 * time.Second      // the transaction has probably aborted, and otherwise a poll finds its work
-	maxAwaitedWrites   = 1000                 // further writes are found along with these
+	maxAwaitedWrites   = 1000                 // a newer write displaces the oldest, whose work is usually found along with that of the others
 
 	// VisibilityComment marks the reads in the server's log and profiler.
 	VisibilityComment = "mongostore: has the transaction committed?"
@@ -60,10 +60,8 @@ func (t *Transactions) AfterCommit(ctx context.Context, id string, version int64
 	w := &awaitedWrite{id: id, version: version, announce: announce, writtenAt: now, readAt: now.Add(minVisibilityDelay)}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.awaited) < maxAwaitedWrites {
-		t.awaited = append(t.awaited, w)
-		t.scheduleLocked(w.readAt)
-	}
+	t.awaited = append(t.awaited[max(len(t.awaited)+1-maxAwaitedWrites, 0):], w)
+	t.scheduleLocked(w.readAt)
 }
 
 func (t *Transactions) scheduleLocked(at time.Time) {

@@ -3,6 +3,7 @@ package notify
 import (
 	"context"
 	"hash/crc32"
+	"slices"
 	"sync"
 	"time"
 )
@@ -43,11 +44,12 @@ func (n *Notifier) Watch(topic string, onChange func()) (stop func()) {
 
 // NotifyWatchers asynchronously tells the watchers of the topic in every process that it has changed.
 func (n *Notifier) NotifyWatchers(topic string) {
+	hash := hashTopic(topic)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.enqueueLocked(func(m *notification) {
-		if len(m.topics) < maxTopics {
-			m.topics = append(m.topics, hashTopic(topic))
+		if len(m.topics) < maxTopics && !slices.Contains(m.topics, hash) {
+			m.topics = append(m.topics, hash)
 		}
 	})
 }
@@ -88,19 +90,20 @@ const listenLinger = time.Second
 type lingeringListener struct {
 	mu      sync.Mutex
 	callers int
-	leave   func()      // nil unless subscribed
-	expiry  *time.Timer // nil until the first release
-	leaving sync.WaitGroup
+	leave   func()        // nil unless subscribed
+	expiry  *time.Timer   // nil until the first release
+	left    chan struct{} // closed once every subscription so far has ended; nil before the first
 }
 
-// KeepListening makes the Notifier listen until shortly after release is called.
+// KeepListening makes the Notifier listen until shortly after release is called. It does not while the Notifier may not send, because only
+// a notification ends a cursor's wait.
 func (n *Notifier) KeepListening() (release func()) {
 	l := &n.lingering
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.callers++
-	if l.leave == nil {
-		l.leave = n.Listen(context.Background(), listenLinger, func(float64, Commit) {})
+	if l.leave == nil && n.maySend() {
+		l.leave = n.subscribe(context.Background(), listenLinger, &subscriber{onNotify: func(float64, Commit) {}, isForWatchers: true})
 	}
 	return func() {
 		l.mu.Lock()
@@ -116,16 +119,36 @@ func (n *Notifier) KeepListening() (release func()) {
 func (l *lingeringListener) leaveIf(isOver func() bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.leave != nil && isOver() {
-		l.leaving.Go(l.leave)
-		l.leave = nil
+	if l.leave == nil || !isOver() {
+		return
 	}
+	leave := l.leave
+	earlier := l.left
+	left := make(chan struct{})
+	l.leave = nil
+	l.left = left
+	go func() {
+		defer close(left)
+		leave()
+		if earlier != nil {
+			<-earlier
+		}
+	}()
 }
 
-// close takes at most listenLinger.
-func (l *lingeringListener) close() {
+// close waits for at most listenLinger.
+func (l *lingeringListener) close(ctx context.Context) error {
 	l.leaveIf(func() bool { return true })
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.leaving.Wait()
+	left := l.left
+	l.mu.Unlock()
+	if left == nil {
+		return nil
+	}
+	select {
+	case <-left:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
