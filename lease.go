@@ -45,7 +45,7 @@ type Lease struct {
 	wasClaimedIndividually   bool  // the execution was claimed on its own, so no other document has this lease token
 	executionVersion         int64 // version of the execution when it was read
 
-	handover *handover         // nil unless a commit of this process has taken the lease
+	handover *handover         // nil unless the write that took the lease has supplied the execution
 	observed document.Observed // the stored values that the filters of the claim and the completion expect to be unchanged
 
 	failingSince             time.Time // when the first entry's handler began returning errors; zero if it has not
