@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -134,26 +135,34 @@ func TestLostNotificationsOnlyCostTime(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, mongotest.ReplicaSet(t))
 	step, begun := slowStep(nil, flow.StepOptions{Interruptible: true})
-	worker := f.engineOn(f.client, mongostore.Config{}, flow.Options{PollEvery: 50 * time.Millisecond})
-	web := f.engineOn(f.server.Client(t), mongostore.Config{}, flow.Options{})
+	var lost atomic.Int32
+	engine := func() (*flow.Engine, *mongotest.Proxy) {
+		network := mongotest.NewProxy(t, f.server.Addr(t))
+		network.ShowHousekeeping(true)
+		network.OnRequest(func(m *mongotest.Message) mongotest.Action {
+			if target := commandTarget(m.Request); target == "insert flow_bell" || target == "aggregate flow_bell" {
+				lost.Add(1)
+				return mongotest.Reject(2)
+			}
+			return mongotest.Pass
+		})
+		client := mongotest.Connect(t, network.URI(), mongotest.Through(network))
+		return f.engineOn(client, mongostore.Config{}, flow.Options{PollEvery: 50 * time.Millisecond}), network
+	}
+	worker, workerNetwork := engine()
+	web, webNetwork := engine()
 	registerProcedure(worker, "w", step)
-	// A notification is only inserted beside one with a due time. The listeners keep their cursors, and so rely on notifications.
-	_, err := f.client.Database(f.db).Collection("flow_bell").UpdateMany(f.ctx(), bson.M{}, bson.M{"$set": bson.M{"due": "none"}})
-	require.NoError(t, err)
-	t.Cleanup(func() { // the database is used again
-		_, err := f.client.Database(f.db).Collection("flow_bell").UpdateMany(context.Background(), bson.M{}, bson.M{"$set": bson.M{"due": 0}})
-		require.NoError(t, err)
-	})
-	stored := countNotifications(f, bson.M{})
 	f.run(worker)
+	defer workerNetwork.OnRequest(mongotest.Always(mongotest.Pass)) // a listener needs a notification to stop
+	defer webNetwork.OnRequest(mongotest.Always(mongotest.Pass))
 
 	h := start(f, registerProcedure(web, "w", step), "r", 0)
 	awaitClosed(f, begun)
 	require.NoError(t, web.Cancel(f.ctx(), "r"))
-	_, err = h.Result(f.ctx())
+	_, err := h.Result(f.ctx())
 
 	require.ErrorIs(t, err, flow.ErrCancelled)
-	require.Equal(t, stored, countNotifications(f, bson.M{}))
+	require.Positive(t, lost.Load())
 }
 
 func countNotifications(f *fixture, filter bson.M) int64 {
