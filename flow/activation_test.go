@@ -59,14 +59,16 @@ func TestLostLeaseEndsTheStepsContextButKeepsItsResult(t *testing.T) {
 	})
 }
 
-func TestFormerLeaseHolderDoesNotActOnItsOwnResultAndCannotCommit(t *testing.T) {
+func TestFormerLeaseHolderUsesTheFirstResultAndCannotCommit(t *testing.T) {
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var seen stepJournal
 		old, current := newFreezingProcess(f), f.engine(flow.Options{})
 		start(f, registerProcedure(old.Engine, "w", func(c *flow.Context) error {
-			got, _ := flow.Step(c, "draw", func(context.Context) (string, error) { old.freeze(); return "old", nil })
-			_ = seen.do(c, "use "+got)
-			return errors.New("the former holder has committed")
+			return flow.Parallel(c, func(c *flow.Context) error { // a branch holds no result, so its step waits for the insert
+				got, _ := flow.Step(c, "draw", func(context.Context) (string, error) { old.freeze(); return "old", nil })
+				seen.add(got)
+				return errors.New("the former holder has committed")
+			})
 		}), "r", 0)
 		require.True(t, old.drainUntilFrozen(1))
 		registerProcedure(current, "w", func(c *flow.Context) error {
@@ -77,11 +79,8 @@ func TestFormerLeaseHolderDoesNotActOnItsOwnResultAndCannotCommit(t *testing.T) 
 
 		f.drain(current)
 
-		require.Empty(t, seen.all())
+		require.Equal(t, []string{"new"}, seen.all())
 		f.requireStatus(current, "r", "DONE")
-		var stored string
-		require.NoError(t, f.describe(current, "r").Checkpoints[0].Decode(&stored))
-		require.Equal(t, "new", stored)
 	})
 }
 

@@ -105,6 +105,28 @@ func TestNothingActsOnAHeldResultThatCannotBeStored(t *testing.T) {
 	}
 }
 
+func TestNewLeaseHolderDoesNotCarryAResultPastAStoredOne(t *testing.T) {
+	mongotest.SkipIfShort(t, "is a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		old := newFreezingProcess(f)
+		current := f.engine(flow.Options{})
+		h := start(f, flow.Register(old.Engine, "w", func(c *flow.Context, _ int) (string, error) {
+			return flow.Step(c, "draw", func(context.Context) (string, error) { old.freeze(); return "old", nil })
+		}), "r", 0)
+		require.True(t, old.drainUntilFrozen(1))
+		flow.Register(current, "w", func(c *flow.Context, _ int) (string, error) {
+			return flow.Step(c, "draw", func(context.Context) (string, error) { old.thaw(); return "new", nil })
+		})
+
+		f.drain(current)
+
+		require.Equal(t, "old", result(f, h), "the former holder's late insert was first, so the new holder must use it")
+		var stored string
+		require.NoError(t, f.describe(current, "r").Checkpoints[0].Decode(&stored))
+		require.Equal(t, "old", stored)
+	})
+}
+
 func TestHeldCheckpointIsStoredWhileTheFunctionComputes(t *testing.T) {
 	mongotest.SkipIfShort(t, "is a variant")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
