@@ -48,7 +48,8 @@ func TestInsertsOfHeldCheckpoints(t *testing.T) {
 		"a large result": {func(func(string) call) call { return large }, []int{1}, 1, true},
 		"a branch":       {func(func(string) call) call { return inParallel(j.step("a")) }, []int{1}, 1, true},
 		"a retried step": {func(func(string) call) call {
-			return func(c *flow.Context) error { return flow.Do(c, "a", failTimes(1)) }
+			work := failTimes(1)
+			return func(c *flow.Context) error { return flow.Do(c, "a", work) }
 		}, []int{1}, 1, true},
 	} {
 		t.Run(name, func(t *testing.T) {
