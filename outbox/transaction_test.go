@@ -94,11 +94,15 @@ var transactionTests = tests{
 		mongotest.SkipIfShort(t, "sends many commands")
 		const publishers, each = 8, 6
 		var runs atomic.Int64
+		stores := make([]*outbox.Store, publishers) // the transactions of one store would take turns
+		for i := range stores {
+			stores[i] = b.newStore(t, b.client)
+		}
 		mongotest.Concurrently(publishers, func(i int) {
 			for n := range each {
-				err := b.store.Transaction(t.Context(), func(ctx context.Context) error {
+				err := stores[i].Transaction(t.Context(), func(ctx context.Context) error {
 					runs.Add(1)
-					return b.store.Append(ctx, msg(fmt.Sprintf("e-%d-%d", i, n), "hot"))
+					return stores[i].Append(ctx, msg(fmt.Sprintf("e-%d-%d", i, n), "hot"))
 				})
 				if err != nil {
 					t.Errorf("publisher %d: %v", i, err)
