@@ -84,7 +84,7 @@ func TestCrashDetectsRepeatedEffectOfWorkflow(t *testing.T) {
 		}, "just before write 3 (update flow_executions: run-1), which follows write 2 (update flow_executions: run-1)"},
 		"WithoutIdempotencyKey": {func(p *flowProcess) func(*flow.Context) error {
 			return func(c *flow.Context) error { return flow.Do(c, "mail", p.mail.sendWithoutKey) }
-		}, `just before write 3 (insert flow_checkpoints: "step mail" of run-1)`},
+		}, `just before write 3 (update flow_executions: run-1, "step mail" of run-1)`},
 		"WriteInStep": {func(p *flowProcess) func(*flow.Context) error {
 			p.app.Outcome = p.sales.read
 			return func(c *flow.Context) error { return flow.Do(c, "count", p.sales.add) }

@@ -1,6 +1,7 @@
 package mongostoretest
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -78,10 +79,21 @@ func writtenIDs(m *proxy.Message) []string {
 		for _, value := range rawbson.ArrayValues(m.Request.Lookup(field)) {
 			if statement, ok := value.DocumentOK(); ok {
 				ids = append(ids, formatIDs(statement.Lookup(path...))...)
+				ids = append(ids, carriedCheckpointID(statement)...)
 			}
 		}
 	}
 	return slices.Compact(ids)
+}
+
+// carriedCheckpointID returns the ID of the checkpoint that the final commit of a run stores, if any.
+func carriedCheckpointID(update bson.Raw) []string {
+	var run runformat.GenerationState
+	err := json.Unmarshal([]byte(rawbson.String(update.Lookup("u", "$set", "data"))), &run)
+	if err != nil || bson.Raw(run.LastCheckpoint).Validate() != nil {
+		return nil
+	}
+	return formatIDs(bson.Raw(run.LastCheckpoint).Lookup("_id"))
 }
 
 // formatIDs formats an _id, or the IDs in a condition on it.
