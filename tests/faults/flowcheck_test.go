@@ -171,8 +171,14 @@ func (c *flowCheck) checkCheckpoints(ctx context.Context, id string, wantNames [
 func (c *flowCheck) checkCall(id callID, stored string) {
 	h, r := c.journal.history(id), c.record
 	r.Replays += max(h.returned[stored]-1, 0)
-	if len(h.returned) != 1 || h.returned[stored] == 0 || isStep(id.name) && h.attempts[stored] != attemptSucceeded {
+	hasReturnedAnother := len(h.returned) != 1 && !slices.Contains(heldSteps, id.name)
+	if hasReturnedAnother || h.returned[stored] == 0 || isStep(id.name) && h.attempts[stored] != attemptSucceeded {
 		c.violate(&r.WrongResults, "%v has more than one result: stored %s, returned %v, attempts %v", id, stored, h.returned, h.attempts)
+	}
+	for value := range h.used {
+		if value != stored {
+			c.violate(&r.WrongResults, "a step has begun with the result %s of %v, but %s is stored", value, id, stored)
+		}
 	}
 	if !isStep(id.name) {
 		return

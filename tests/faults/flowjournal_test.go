@@ -22,7 +22,8 @@ type callID struct{ run, name string }
 type callHistory struct {
 	attempts map[string]string // the kind of each attempt's last event, by the attempt's value
 	keys     map[string]bool
-	returned map[string]int // how often the call returned each value
+	returned map[string]int  // how often the call returned each value
+	used     map[string]bool // the values with which later steps have begun
 }
 
 func newFlowJournal() *flowJournal {
@@ -44,6 +45,8 @@ func (j *flowJournal) add(e flowEvent) {
 	case runReturned:
 	case callReturned:
 		j.history(id).returned[e.Value]++
+	case resultUsed:
+		j.history(id).used[e.Value] = true
 	default:
 		h := j.history(id)
 		h.attempts[e.Value], h.keys[e.Key] = e.Kind, true
@@ -86,7 +89,7 @@ func (j *flowJournal) timedAttemptsIn(queue string) []timedAttempt {
 // history needs j.mu while workers are running.
 func (j *flowJournal) history(id callID) *callHistory {
 	if j.calls[id] == nil {
-		j.calls[id] = &callHistory{attempts: map[string]string{}, keys: map[string]bool{}, returned: map[string]int{}}
+		j.calls[id] = &callHistory{attempts: map[string]string{}, keys: map[string]bool{}, returned: map[string]int{}, used: map[string]bool{}}
 	}
 	return j.calls[id]
 }

@@ -48,6 +48,7 @@ const (
 	attemptFailed    = "failed"
 	attemptSucceeded = "succeeded"
 	callReturned     = "call returned" // on first execution or on replay
+	resultUsed       = "result used"   // a later step has begun with it
 	runReturned      = "run returned"
 )
 
@@ -158,15 +159,28 @@ func (w *flowWorker) order(c *flow.Context, in flowInput) (flowResults, error) {
 		return sleepSometimes(ctx, value)
 	})
 	out["signal item#1"], errs[1] = awaitItem(c, "signal item#1")
-	out["step flaky"], errs[2] = w.step(c, in, "flaky", failSometimes)
-	out["step apply"], errs[3] = w.apply(c, in)
+	out["step flaky"], errs[2] = w.step(c, in, "flaky", using(c, out, failSometimes))
+	out["step apply"], errs[3] = w.apply(c, in, out)
 	if in.HasChild {
 		errs[4] = w.branchOut(c, in, out)
 	}
 	out["signal item#2"], errs[5] = awaitItem(c, "signal item#2")
-	out["step last"], errs[6] = w.step(c, in, "last", succeed)
+	out["step last"], errs[6] = w.step(c, in, "last", using(c, out, succeed))
 	emit(flowEvent{Kind: runReturned, Run: c.RunID()})
 	return out, errors.Join(errs[:]...)
+}
+
+// heldSteps can return to the function just before their checkpoints are stored. No later step may use such a result if it is then lost.
+var heldSteps = []string{"step slow", "step flaky", "step apply", "step last"}
+
+// using returns work that first reports the results so far as used.
+func using(c *flow.Context, results flowResults, work stepWork) stepWork {
+	return func(ctx context.Context, value string) error {
+		for call, result := range results {
+			emit(flowEvent{Kind: resultUsed, Run: c.RunID(), Call: call, Value: result})
+		}
+		return work(ctx, value)
+	}
 }
 
 func (in flowInput) checkpointNames(run string) []string {
@@ -204,7 +218,10 @@ func (w *flowWorker) branchOut(c *flow.Context, in flowInput, out flowResults) e
 	var left, right, child string
 	id := childID(c.RunID())
 	err := flow.Parallel(c,
-		func(c *flow.Context) (err error) { left, err = w.step(c, in, "left", sleepSometimes); return err },
+		func(c *flow.Context) (err error) {
+			left, err = w.step(c, in, "left", using(c, out, sleepSometimes))
+			return err
+		},
 		func(c *flow.Context) (err error) { right, err = w.step(c, in, "right", failSometimes); return err },
 		func(c *flow.Context) (err error) {
 			child, err = flow.RunChild(c, w.child, id, flowInput{})
@@ -231,16 +248,18 @@ func (w *flowWorker) step(c *flow.Context, in flowInput, name string, work stepW
 	return value, err
 }
 
-func (w *flowWorker) apply(c *flow.Context, in flowInput) (string, error) {
+func (w *flowWorker) apply(c *flow.Context, in flowInput, out flowResults) (string, error) {
 	if !in.HasTransaction {
-		return w.step(c, in, "apply", succeed)
+		return w.step(c, in, "apply", using(c, out, succeed))
 	}
-	value, err := flow.Transaction(c, "apply", w.attempt(c.RunID(), in, "apply", func(ctx context.Context, value string) error {
+	insert := func(ctx context.Context, value string) error {
 		if _, err := w.effects.InsertOne(ctx, flowEffect{c.RunID(), value}); err != nil {
 			return err
 		}
 		return failOneIn(10)
-	}), flow.StepOptions{Timeout: 10 * time.Second}) // ends the wait for a dropped reply
+	}
+	opts := flow.StepOptions{Timeout: 10 * time.Second} // ends the wait for a dropped reply
+	value, err := flow.Transaction(c, "apply", w.attempt(c.RunID(), in, "apply", using(c, out, insert)), opts)
 	emit(flowEvent{Kind: callReturned, Run: c.RunID(), Call: "step apply", Value: value})
 	return value, err
 }
