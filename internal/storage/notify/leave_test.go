@@ -52,3 +52,16 @@ func (s *fixture) openCursors(t *testing.T) (cursors []bson.M) {
 	require.NoError(t, found.All(t.Context(), &cursors))
 	return cursors
 }
+
+func TestLastRelayClosesTheCursorThatAnEndedWaitHasShared(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "is a variant")
+	s := newFixture(t, mongotest.Standalone(t))
+	require.NoError(t, s.sender.CreateCollection(t.Context()))
+	notifier, leave := startListening(t, s.server.Client(t).Database(s.db.Name()), "")
+	notifier.KeepListening()()
+
+	leave()
+
+	require.False(t, notifier.IsListening())
+}

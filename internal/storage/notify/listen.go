@@ -69,6 +69,9 @@ func (n *Notifier) startListening() (stop func(grace time.Duration)) {
 }
 
 func (n *Notifier) unsubscribe(sub *subscriber, grace time.Duration) {
+	if !sub.isForWatchers { // after its relays have stopped, a program may disconnect the client, which would leave the cursor open
+		n.lingering.takeIdleSubscription()()
+	}
 	n.mu.Lock()
 	stop := func(time.Duration) {}
 	delete(n.subscribers, sub)

@@ -116,6 +116,18 @@ func (n *Notifier) KeepListening() (release func()) {
 	}
 }
 
+// takeIdleSubscription returns the function that ends the subscription. That function does nothing while there are callers.
+func (l *lingeringListener) takeIdleSubscription() (leave func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.leave == nil || l.callers > 0 {
+		return func() {}
+	}
+	leave = l.leave
+	l.leave = nil
+	return leave
+}
+
 func (l *lingeringListener) leaveIf(isOver func() bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
