@@ -140,7 +140,7 @@ func TestLostNotificationsOnlyCostTime(t *testing.T) {
 		network := mongotest.NewProxy(t, f.server.Addr(t))
 		network.ShowHousekeeping(true)
 		network.OnRequest(func(m *mongotest.Message) mongotest.Action {
-			if target := commandTarget(m.Request); target == "insert flow_bell" || target == "aggregate flow_bell" {
+			if m.Command == "aggregate" && commandTarget(m.Request) == "aggregate flow_bell" {
 				lost.Add(1)
 				return mongotest.Reject(2)
 			}
