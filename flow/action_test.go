@@ -229,7 +229,9 @@ func TestActionIsNeverPipelined(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		s.opts.Step.MayRepeatAfterCrash = true
 		var stored int
-		s.begin(s.step("quote"), s.charge("a"), func(*flow.Context) error { stored = len(s.checkpoints(s.e, "r")); return nil })
+		s.begin(s.step("quote"), s.charge("a"), func(c *flow.Context) error {
+			return flow.Do(c, "count", func(context.Context) error { stored = len(s.checkpoints(s.e, "r")); return nil })
+		})
 		require.Equal(t, 3, stored)
 	})
 }

@@ -124,8 +124,7 @@ func TestCommandsOfAWake(t *testing.T) {
 			"find flow_executions", "find flow_checkpoints",
 			"insert flow_checkpoints", // the signal
 			"find flow_executions",    // confirms the checkpoints before the first effect
-			"insert flow_checkpoints",
-			"update flow_executions", // the commit, which ends the lease
+			"update flow_executions",  // the commit, which carries the step's checkpoint and ends the lease
 		}
 		var got []string
 		// A run that takes over a second is read again.

@@ -168,7 +168,7 @@ func (q checkpointQueries) explainDuplicateRead() {
 	}
 	start(q.fixture, registerProcedure(q.e, "duplicate", func(c *flow.Context) error {
 		var steps stepJournal
-		return errors.Join(steps.do(c, "first"), steps.do(c, "second", storeSecond))
+		return errors.Join(steps.do(c, "first"), steps.do(c, "second", storeSecond), steps.do(c, "third"))
 	}), "duplicate", 0)
 	q.rec.Reset()
 	q.drain(q.e)

@@ -639,7 +639,8 @@ func TestLimitAdmitsOnlyTheStartsOfCommittedTransactions(t *testing.T) {
 				if _, err := w.Start(ctx, id, 0, flow.StartOptions{Ticket: flow.Ticket{Limit: "l"}}); err != nil {
 					return err
 				}
-				require.NoError(t, set.Flush(f.ctx())) // the nudge and its pass come before the commit
+				set.Nudge("l") // as for another run, so that a pass comes before the commit
+				require.NoError(t, set.Flush(f.ctx()))
 				require.True(t, isLimitNudged(f))
 				f.drain(e)
 				return outcome

@@ -572,7 +572,8 @@ const agingInputBytes = 2000
 func startAgingRuns(f *fixture, count int, sleep time.Duration, isPaused bool) {
 	e := f.engine(flow.Options{Retention: -1})
 	w := flow.Register(e, "w", func(c *flow.Context, _ string) (int, error) {
-		if err := new(stepJournal).do(c, "work"); err != nil || sleep == 0 {
+		// The commit of a run does not carry the checkpoint of a branch, so the scans find it.
+		if err := flow.Parallel(c, new(stepJournal).step("work")); err != nil || sleep == 0 {
 			return 0, err
 		}
 		return 0, flow.Sleep(c, "nap", sleep)

@@ -105,7 +105,10 @@ func (f *fixture) requirePeriods(e *flow.Engine, want ...int) {
 		numbers, checkpoints = append(numbers, period.Number), checkpoints+len(d.Checkpoints)
 	}
 	require.Equal(f.t, want, numbers)
-	require.Equal(f.t, checkpoints, countStoredCheckpoints(f, "r"))
+	run, err := e.Store().Inspect(f.ctx(), "r")
+	require.NoError(f.t, err)
+	carried := strings.Count(string(run.Data), `"last_checkpoint":`)
+	require.Equal(f.t, checkpoints, countStoredCheckpoints(f, "r")+carried)
 }
 
 func (f *fixture) requirePeriodNotKept(e *flow.Engine, numbers ...int) {
