@@ -61,8 +61,8 @@ func (c *Context) storeAfterHeld(cp *checkpoint) {
 	c.activation.recordNewCheckpoint(cp)
 }
 
-// closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may carry,
-// and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
+// closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may
+// carry, and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
 //
 // A child does not carry an action's result. During a deploy, a process that reads only the collection would conclude that the action has
 // not run, and let a rewind of the parent repeat it.

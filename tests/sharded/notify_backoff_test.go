@@ -24,7 +24,7 @@ func TestBusySenderAnnouncesQuietPeriods(t *testing.T) {
 	var timerWakeups atomic.Int64
 	var gotLast atomic.Bool
 	const lastDue = 1 // earlier than the others, so that it survives coalescing
-	defer listener.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64) {
+	defer listener.Listen(context.WithoutCancel(t.Context()), time.Minute, func(due float64, _ notify.Commit) {
 		switch due {
 		case 0:
 			timerWakeups.Add(1)

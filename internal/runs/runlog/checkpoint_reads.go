@@ -53,8 +53,8 @@ func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint
 	return all, nil
 }
 
-// ReadHistory returns all checkpoints of an unfinished run. cached may be nil. If cached agrees with the server, ReadHistory fetches only the
-// checkpoints that cached lacks, and adds them to it.
+// ReadHistory returns all checkpoints of an unfinished run. cached may be nil. If cached agrees with the server, ReadHistory fetches only
+// the checkpoints that cached lacks, and adds them to it.
 //
 // The cache does not make the cost of an activation constant. The server still computes a checksum over all checkpoints, and the replay
 // still visits each one. Each activation also fetches the run's snapshot, which holds the input and the unread signals.

@@ -37,7 +37,7 @@ const (
 	idleSendInterval            = time.Millisecond      // pause after any other notification
 	earlyNotificationDelay      = time.Millisecond      // by then, the primary has usually applied a write
 	sendTimeout                 = 5 * time.Second       // enough for a new connection and a write on a slow server
-	pauseAfterRejectedSend      = time.Minute           // how long to stop sending after an authorization error, or if the collection is not capped
+	pauseAfterRejectedSend      = time.Minute           // applies after an authorization error, or if the collection is not capped
 	cappedCollectionBytes       = 64 << 10              // fits hundreds of notifications
 	maxPlausibleCappedDocCount  = 10_000                // a higher count means that the collection is not capped
 	sendsPerCollectionSizeCheck = 100
@@ -99,7 +99,8 @@ func (n *Notifier) ensureCollectionNotEmpty(ctx context.Context) error {
 }
 
 func (n *Notifier) createCappedCollection(ctx context.Context) error {
-	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), options.CreateCollection().SetCapped(true).SetSizeInBytes(cappedCollectionBytes))
+	opts := options.CreateCollection().SetCapped(true).SetSizeInBytes(cappedCollectionBytes)
+	return n.coll.Database().CreateCollection(ctx, n.coll.Name(), opts)
 }
 
 // Notify asynchronously notifies other processes that work is due at the given time. Calls that arrive while
