@@ -37,6 +37,7 @@ type treeRecord struct {
 type generation struct {
 	results     map[string]callResult // by call
 	keys        map[string]string     // the idempotency keys, by step
+	newestCall  string                // the call that most recently got its first result
 	latest      *replay
 	wasCalled   bool // also by an engine that may have lost its lease
 	hasReturned bool
@@ -157,6 +158,9 @@ func (x *replay) compareLocked(call string, result callResult) {
 	if wasResumed := errors.As(earlier.err, new(*flow.StepError)) && earlier.position < s.resumedAt; ok && !wasResumed {
 		x.requireLocked(earlier.String() == result.String(), "%s returned %s, but in an earlier replay %s", call, result, earlier)
 	}
+	if !ok {
+		g.newestCall = call
+	}
 	g.results[call] = result
 	token, _ := result.value.(int)
 	if e := s.effects[token]; e != nil && e.node.name == call {
@@ -192,6 +196,9 @@ func (s *treeScenario) beginEffect(x *replay, n *node, key string) *effect {
 	x.requireLocked(g.keys[n.name] == "" || g.keys[n.name] == key, "the idempotency key of %s changed", n.name)
 	x.requireLocked(s.attempts[key][0].runName == x.Name, "%s has the idempotency key of another run", n.name)
 	g.keys[n.name] = key
+	if r.isDisturbed && g.newestCall == n.name {
+		delete(g.results, n.name) // the engine may have held this result, and lost it with the lease
+	}
 	earlier, isStored := g.results[n.name]
 	x.requireLocked(!isStored || earlier.err != nil && earlier.position < s.resumedAt, "%s began again after it returned %s", n.name, earlier)
 	// With several workers, a parent may have cancelled the run between its activation and the read of x.stored.
