@@ -433,13 +433,14 @@ func (s *Store) wakeRelaysAfterCommit(ctx context.Context, a *commitAttempt, inT
 }
 
 // wakeRelays arranges for a relay to claim execution id at the time due, given in Unix seconds. It prefers a relay in
-// this process, and reports whether that relay was woken immediately. If no local relay can take the work, it notifies
-// other processes. The parameter definition is the execution's definition ID, or nil if unknown.
-func (s *Store) wakeRelays(id string, definition *string, due float64) (immediate bool) {
-	return s.wakeRelaysFor(notify.Commit{}, id, definition, due)
+// this process. If no local relay can take the work, it notifies other processes. The parameter definition is the
+// execution's definition ID, or nil if unknown.
+func (s *Store) wakeRelays(id string, definition *string, due float64) {
+	s.wakeRelaysFor(notify.Commit{}, id, definition, due)
 }
 
-// wakeRelaysFor is like wakeRelays, and names the commit to other processes.
+// wakeRelaysFor is like wakeRelays, and names the commit to other processes. It reports whether a relay in this process was
+// woken immediately.
 func (s *Store) wakeRelaysFor(commit notify.Commit, id string, definition *string, due float64) (immediate bool) {
 	var eligible []*Relay
 	for _, r := range s.relays.all() {

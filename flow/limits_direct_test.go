@@ -156,14 +156,12 @@ func testCompetingEngines(f *fixture, isSplit bool) {
 	const concurrency, callers, each = 3, 8, 25
 	var inSteps overlap
 	meet, _ := newRendezvous(f, concurrency) // the first steps prove that all slots are used
-	var engines []*directEngine
 	var workflows []*flow.Workflow[int, int]
 	for range 4 {
 		e := newDirectEngine(f, mongostore.Config{}, concurrencyOf(concurrency))
 		if isSplit {
 			splitAtAnySize(f, e.Engine)
 		}
-		engines = append(engines, e)
 		workflows = append(workflows, registerProcedure(e.Engine, "w", func(c *flow.Context) error {
 			return flow.Do(c, "work", func(context.Context) error {
 				defer inSteps.enter()()

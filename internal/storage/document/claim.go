@@ -161,9 +161,9 @@ func (r *Rules) FastClaim(read *EntrySet, now float64, claim ClaimParams, token 
 }
 
 // firstLease returns the lease for entries that have had no attempt.
-func (claim ClaimParams) firstLease(now float64, token string) bson.D {
-	lease := bson.D{e("token", token), e("until", claim.Until), e("claimed_at", now), e("attempts", 1)}
-	if claim.Queued {
+func (t ClaimParams) firstLease(now float64, token string) bson.D {
+	lease := bson.D{e("token", token), e("until", t.Until), e("claimed_at", now), e("attempts", 1)}
+	if t.Queued {
 		lease = append(lease, e("queued", true))
 	}
 	return lease
