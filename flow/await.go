@@ -102,7 +102,8 @@ func (e *Engine) await(
 			r, err = load()
 		case <-poll.C:
 			// While this engine executes the run, it notifies w. Poll after a second anyway, in case the activation has stalled.
-			if _, isHere := e.activationsByRunID.Load(w.runID); !isHere || time.Since(writtenAt) >= maxResultPollInterval {
+			_, isHere := e.activationsByRunID.Load(w.runID)
+			if !isHere || time.Since(writtenAt) >= maxResultPollInterval {
 				r, err = load()
 			}
 		}
@@ -151,8 +152,10 @@ type sharedLoad struct {
 // loadShared loads a run, and shares that load with concurrent callers. Otherwise each of 1,000 callers of Ask would decode all 1,000
 // requests at each reply. It does not use a load that was already in flight, which may lack the reply that has just been announced.
 func (e *Engine) loadShared(ctx context.Context, id string) (*run, error) {
-	if earlier, isInFlight := e.loadsByRunID.Load(id); isInFlight {
-		if err := earlier.(*sharedLoad).wait(ctx); err != nil {
+	earlier, isInFlight := e.loadsByRunID.Load(id)
+	if isInFlight {
+		err := earlier.(*sharedLoad).wait(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -166,7 +169,8 @@ func (e *Engine) loadShared(ctx context.Context, id string) (*run, error) {
 			close(load.done)
 		}()
 	}
-	if err := load.wait(ctx); err != nil {
+	err := load.wait(ctx)
+	if err != nil {
 		return nil, err
 	}
 	return &load.run, load.err

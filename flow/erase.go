@@ -46,7 +46,8 @@ func (e *Engine) Erase(ctx context.Context, id string) error {
 			return err
 		}
 	}
-	if err := forgetNotifications(ctx, slices.Concat(levels...)); err != nil {
+	err = forgetNotifications(ctx, slices.Concat(levels...))
+	if err != nil {
 		return err
 	}
 	for _, level := range slices.Backward(levels) { // children first, because a repeated call finds them through their parents
@@ -63,7 +64,8 @@ func forgetNotifications(ctx context.Context, runs []*erasedRun) error {
 		idsByQueue[r.queue] = append(idsByQueue[r.queue], r.id)
 	}
 	for q, ids := range idsByQueue {
-		if err := q.notifications.ForgetNotifications(ctx, ids); err != nil {
+		err := q.notifications.ForgetNotifications(ctx, ids)
+		if err != nil {
 			return err
 		}
 	}

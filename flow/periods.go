@@ -130,10 +130,11 @@ func (k *inputKeeper) keep(ctx context.Context, q *queue, before, after *run) er
 	if i < 0 || after.EndedPeriods[i].Generation != before.Generation || k.storedFor == before.Generation {
 		return nil
 	}
-	if err := q.checkpoints.KeepCarried(mongox.WithoutSession(ctx), before.ID, &before.GenerationState); err != nil {
+	err := q.checkpoints.KeepCarried(mongox.WithoutSession(ctx), before.ID, &before.GenerationState)
+	if err != nil {
 		return err
 	}
-	err := q.checkpoints.KeepInput(ctx, before.generationID(), unpackPayload(before.Input), after.EndedPeriods[i].Checkpoints > 0)
+	err = q.checkpoints.KeepInput(ctx, before.generationID(), unpackPayload(before.Input), after.EndedPeriods[i].Checkpoints > 0)
 	if err == nil {
 		k.storedFor = before.Generation
 	}

@@ -138,7 +138,8 @@ func (p *checkpointPipeline) flush() error {
 	ctx, cancel := a.WriteContext()
 	defer cancel()
 	err = a.checkpoints.InsertInOrder(ctx, a.generationID(), series)
-	if replaced, ok := errors.AsType[*runlog.ReplacedError](err); ok {
+	replaced, ok := errors.AsType[*runlog.ReplacedError](err)
+	if ok {
 		a.logIfActionIsLost(replaced.Own, replaced.Stored)
 		err = mongostore.RetryAfter(0, err) // another process stored its result first, so replay the run at once with that result
 	}

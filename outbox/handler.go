@@ -387,7 +387,8 @@ func finishRequestsOf(batch []queuedFinishRequest) []finishRequest {
 // wakes their handlers.
 func (b *Bus) sendFinishBatch(batch []queuedFinishRequest) {
 	now := b.store.now()
-	if planned := b.planHandovers(batch, now); len(planned) > 0 {
+	planned := b.planHandovers(batch, now)
+	if len(planned) > 0 {
 		b.finishAndHandOver(batch, planned, now)
 		return
 	}

@@ -97,7 +97,8 @@ func (b *Bus) finishAndHandOver(batch []queuedFinishRequest, planned []handover,
 func (c *claimOperation) finishAndLease(
 	ctx context.Context, requests []finishRequest, successors []storedDelivery, now time.Time, token string,
 ) (isComplete bool, err error) {
-	if err := c.prepareFinishRequests(ctx, requests); err != nil {
+	err = c.prepareFinishRequests(ctx, requests)
+	if err != nil {
 		return false, err
 	}
 	var leases []mongo.WriteModel

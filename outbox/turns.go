@@ -91,7 +91,8 @@ func (t *keyTurns) useOrEnqueue(keys []string) (key string, turn chan struct{}) 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, key := range keys {
-		if users := t.byKey[key]; users != nil {
+		users := t.byKey[key]
+		if users != nil {
 			turn = make(chan struct{})
 			users.waiting = append(users.waiting, turn)
 			return key, turn
@@ -153,7 +154,8 @@ func (r *txnRetries) maxWaitForTurn(ctx context.Context) time.Duration {
 	if r.holdsWorker && !r.firstFailedAt.IsZero() {
 		limit -= r.store.now().Sub(r.firstFailedAt)
 	}
-	if deadline, ok := ctx.Deadline(); ok {
+	deadline, ok := ctx.Deadline()
+	if ok {
 		limit = min(limit, time.Until(deadline)/4)
 	}
 	return limit

@@ -119,7 +119,8 @@ func (n *Notifier) NotifyOfCommit(due float64, commit Commit) {
 func (n *Notifier) FlushJournalSoon() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if soon := time.Now().Add(earlyNotificationDelay); n.sendLoopDone == nil && n.pacer.nextSendAt.Before(soon) {
+	soon := time.Now().Add(earlyNotificationDelay)
+	if n.sendLoopDone == nil && n.pacer.nextSendAt.Before(soon) {
 		n.pacer.nextSendAt = soon
 	}
 	n.enqueueLocked(func(m *notification) { m.isJournaled = true })
