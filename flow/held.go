@@ -7,9 +7,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// A step's checkpoint must be durable before the run's next effect, and no sooner. So the function briefly holds a small result in the
-// pipeline. If an action follows, that checkpoint and the action's record share an insert. If the function succeeds, the commit that makes
-// the run DONE carries it. Any other call or outcome stores it first, so a replay finds all checkpoints in the collection.
+// A step's checkpoint must be durable before the run's next effect, and no sooner. So the root branch briefly holds the small result of a
+// first attempt in the pipeline. The next action's insert includes it, the commit that makes the run DONE carries that of a plain step, and
+// anything else stores it first. A replay therefore finds all checkpoints in the collection.
 
 const (
 	maxHeldBytes = 2 << 10
@@ -64,14 +64,24 @@ func (c *Context) storeAfterHeld(cp *checkpoint) {
 // closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may
 // carry, and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
 //
-// A child does not carry an action's result. During a deploy, a process that reads only the collection would conclude that the action has
-// not run, and let a rewind of the parent repeat it.
+// The result of an action or a payment is never carried. During a deploy, a process that reads only the collection would conclude that the
+// charge has not happened.
 func (a *activation) closePipeline(o outcome) (carried *checkpoint, _ error) {
 	a.pipeline.close()
-	mayCarry := o.returned && o.status == runformat.Done && o.held != nil && !a.hasFailed() &&
-		len(a.view.latest().ChildQueues) == 0 && !a.stream.LogExists() && (a.initial.ParentID == "" || !isSuccessfulAction(o.held))
-	if mayCarry && a.pipeline.postpone(o.held, max(a.pipelineDelay, maxCarryTime)) {
+	hasSucceeded := o.returned && o.status == runformat.Done && !a.hasFailed()
+	holdsPlainStep := o.held != nil && o.held.Role == runformat.PlainRole
+	commitsNext := len(a.view.latest().ChildQueues) == 0 && !a.stream.LogExists()
+	if hasSucceeded && holdsPlainStep && commitsNext && a.pipeline.postpone(o.held, max(a.pipelineDelay, maxCarryTime)) {
 		return o.held, nil
 	}
 	return nil, a.pipeline.flush()
+}
+
+// carryOrFlush puts carried into r. If the commit will not make the run DONE after all, it inserts that checkpoint instead.
+func (a *activation) carryOrFlush(r *run, carried *checkpoint, bug *bugError) error {
+	if carried == nil || bug != nil || len(a.signalsOfNextRun(r, runformat.Done)) > 0 {
+		return a.pipeline.flush()
+	}
+	r.LastCheckpoint = carried.Marshal(a.generationID())
+	return nil
 }

@@ -41,6 +41,12 @@ func TestInsertsOfHeldCheckpoints(t *testing.T) {
 		"three actions and a step": {func(act func(string) call) call {
 			return inOrder(act("a"), act("b"), act("c"), j.step("d"))
 		}, []int{1, 2, 2, 1}, 7, false},
+		"an action is not carried": {func(act func(string) call) call { return act("a") }, []int{1, 1}, 2, true},
+		"a payment is not carried": {func(func(string) call) call {
+			return func(c *flow.Context) error {
+				return flow.Do(c, "refund", func(context.Context) error { return nil }, flow.StepOptions{IgnoreCancel: true})
+			}
+		}, []int{1}, 1, true},
 		"a suspension carries nothing": {func(func(string) call) call { return inOrder(j.step("a"), waitFor("go")) }, []int{1}, 1, true},
 		"a failure carries nothing": {func(func(string) call) call {
 			return inOrder(j.step("a"), func(*flow.Context) error { return errors.New("no") })
@@ -88,7 +94,8 @@ func TestNothingActsOnAHeldResultThatCannotBeStored(t *testing.T) {
 				defer stop()
 				start(f, registerProcedure(e, "w", func(c *flow.Context) error {
 					defer stop()
-					if err := steps.do(c, "a", func() { insertResultOf(f, "r", "a") }); err != nil {
+					err := steps.do(c, "a", func() { insertResultOf(f, "r", "a") })
+					if err != nil {
 						return err
 					}
 					return next(c)
@@ -175,37 +182,21 @@ func TestCarriedCheckpointIsInsertedIfItsCommitIsSlow(t *testing.T) {
 	})
 }
 
-func TestChildDoesNotCarryTheResultOfAnAction(t *testing.T) {
-	mongotest.SkipIfShort(t, "is a variant")
-	onAnyServer(t, func(t *testing.T, f *fixture) {
-		e := withHeldQueue(f.engine(flow.Options{}))
-		child := registerProcedure(e, "child", registerJournalledAction(e, new(stepJournal))("charge"))
-		start(f, registerProcedure(e, "w", func(c *flow.Context) error { _, err := flow.RunChild(c, child, "child", 0); return err }), "r", 0)
-		f.drain(e)
-
-		require.Equal(t, 2, countStoredCheckpoints(f, "child"))
-	})
-}
-
 func TestEveryReaderSeesACarriedCheckpoint(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	onAnyServer(t, func(t *testing.T, f *fixture) {
 		var steps stepJournal
 		e := withHeldQueue(f.engine(flow.Options{}))
-		w := registerProcedure(e, "w", inOrder(steps.step("a"), registerJournalledAction(e, &steps)("charge")))
+		w := registerProcedure(e, "w", inOrder(steps.step("a"), steps.step("last")))
 		start(f, w, "r", 0)
 		f.drain(e)
-		require.Equal(t, 2, countStoredCheckpoints(f, "r"))
-		want := []string{"step a: result", "action charge: action", "step charge: result"}
+		require.Equal(t, 1, countStoredCheckpoints(f, "r"))
+		want := []string{"step a: result", "step last: result"}
 
 		require.Equal(t, want, f.checkpoints(e, "r"))
-		require.Equal(t, []flow.ActionInfo{{Step: "charge", Action: "act", State: "kept"}}, f.describe(e, "r").Actions)
 		require.NoError(t, e.CheckReplay(f.ctx(), "r"))
-		_, err := e.Store().Pause(f.ctx(), "r")
-		require.NoError(t, err)
-		require.ErrorContains(t, e.Rewind(f.ctx(), "r", "step a"), "records an action's effect")
 
-		_, err = w.Start(f.ctx(), "r", 0, flow.StartOptions{Rerun: true})
+		_, err := w.Start(f.ctx(), "r", 0, flow.StartOptions{Rerun: true})
 		require.NoError(t, err)
 		period, err := e.DescribePeriod(f.ctx(), "r", 1)
 		require.NoError(t, err)
@@ -216,6 +207,11 @@ func TestEveryReaderSeesACarriedCheckpoint(t *testing.T) {
 		require.Equal(t, want, ended)
 		require.Zero(t, period.MissingCheckpoints)
 		require.Empty(t, f.checkpoints(e, "r"))
+
+		f.drain(e)
+		rewindPaused(f, e, "step a", "step last")
+		f.drain(e)
+		require.Equal(t, []string{"a", "last", "a", "last", "a"}, steps.all(), "the rewind has not kept the last step")
 	})
 }
 

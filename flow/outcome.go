@@ -108,7 +108,7 @@ func rootCauses(err error) (all []error) {
 // If the conflicting change concerns a pending call, the run gets another activation. Otherwise a signal that arrives during an activation
 // would never wake the run.
 //
-// carried is nil, or the result of closePipeline. If the commit does not make the run DONE after all, that checkpoint is inserted first.
+// carried is nil, or the result of closePipeline.
 func (a *activation) commitOutcome(o outcome, carried *checkpoint) error {
 	var failure error
 	a.locked(func() { failure = a.failure }) // all branches have ended, but a goroutine leaked by the workflow may still write
@@ -126,9 +126,8 @@ func (a *activation) commitOutcome(o outcome, carried *checkpoint) error {
 	var inputs inputKeeper
 	for droppedCalls := false; ; {
 		r := *a.view.run
-		if carried != nil && bug == nil && len(a.signalsOfNextRun(&r, o.status)) == 0 {
-			r.LastCheckpoint = carried.Marshal(a.generationID())
-		} else if err := a.pipeline.flush(); err != nil {
+		err := a.carryOrFlush(&r, carried, bug)
+		if err != nil {
 			return err
 		}
 		ch := mongostore.Changes{Acks: []mongostore.Entry{a.event}}

@@ -38,7 +38,7 @@ func (s *Store) Read(ctx context.Context, id string, run *runformat.GenerationSt
 		return nil, err
 	}
 	carried, err := carriedBy(id, run)
-	if carried != nil { // after a commit with an unknown outcome, it is in both places
+	if carried != nil { // after a slow commit, or one with an unknown outcome, it is in both places
 		all = append(slices.DeleteFunc(all, func(cp *Checkpoint) bool { return cp.Name == carried.Name }), carried)
 		sortOldestFirst(all)
 	}
