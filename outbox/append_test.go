@@ -119,6 +119,7 @@ var appendTests = tests{
 
 	"ConcurrentAppendsStoreAnEventOnce": func(t *testing.T, b *bundle) {
 		store, _, duplicates := b.storeCountingDuplicates(t)
+		rival, _, rivalDuplicates := b.storeCountingDuplicates(t) // the transactions of one store would take turns
 		rounds := mongotest.Scale(t, 50, 10)
 		for _, many := range []int{1, 70} { // covers both ways of detecting known events
 			for round := range rounds {
@@ -127,7 +128,8 @@ var appendTests = tests{
 				mongotest.Concurrently(2, func(i int) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 					defer cancel()
-					if err := appendInTxn(ctx, store, batch...); err != nil {
+					err := appendInTxn(ctx, []*outbox.Store{store, rival}[i], batch...)
+					if err != nil {
 						t.Errorf("publisher %d: %v", i, err)
 					}
 				})
@@ -135,7 +137,7 @@ var appendTests = tests{
 		}
 		require.Len(t, allDocs(t, b.events), rounds*71)
 		require.Len(t, allDocs(t, b.deliveries), 2*rounds*71)
-		require.Zero(t, duplicates.Load())
+		require.Zero(t, duplicates.Load()+rivalDuplicates.Load())
 	},
 
 	"OpenTransactionBlocksOnlyItsKey": func(t *testing.T, b *bundle) {
@@ -201,6 +203,7 @@ var appendTests = tests{
 				}
 			}
 		}
+		stores := []*outbox.Store{b.store, b.newStore(t, b.client)} // publishers take turns within a store, and conflict across stores
 		mongotest.Concurrently(publishers+2, func(i int) {
 			if i >= publishers {
 				work()
@@ -209,7 +212,8 @@ var appendTests = tests{
 			for n := left.Add(-1); n >= 0; n = left.Add(-1) {
 				m := msg(fmt.Sprintf("e-%d", n), "acct-1")
 				m.Payload = i
-				if err := appendInTxn(ctx, b.store, m); err != nil && ctx.Err() == nil {
+				err := appendInTxn(ctx, stores[i%2], m)
+				if err != nil && ctx.Err() == nil {
 					t.Errorf("publisher %d: %v", i, err)
 					return
 				}

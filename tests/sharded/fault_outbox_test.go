@@ -103,7 +103,10 @@ func (f *outboxFixture) appendWithLateCommit(t *testing.T, lateShard int, msg ou
 	})
 	done := make(chan error, 1)
 	coordinator := f.message(1-lateShard, "other", "") // the first shard coordinates, and its own commit bypasses the fail point
-	go func() { done <- f.append(context.WithoutCancel(t.Context()), coordinator, msg) }()
+	s := f.newStore(t)                                 // with one store, later appends to the key would wait for their turn
+	go func() {
+		done <- s.Transaction(context.WithoutCancel(t.Context()), func(ctx context.Context) error { return s.Append(ctx, coordinator, msg) })
+	}()
 	t.Cleanup(func() { require.NoError(t, <-done) })
 	await(t, "one shard has committed", func() bool { return f.db.Collection(committedIn).FindOne(t.Context(), committed).Err() == nil })
 }
