@@ -139,9 +139,10 @@ var outageTests = tests{
 		r.subscribe(t, bus, "h")
 		b.publish(t, bus, outbox.PublishOptions{ID: "e"}, placed{})
 		b.failHourly(t, bus, 20)
+		calls := r.list() // more than 20 if the jitter has made a retry due at once
 		b.simulateCrashes(t, 10)
 		require.Zero(t, drain(t, bus))
-		require.Len(t, r.list(), 20, "the handler does not run again")
+		require.Equal(t, calls, r.list(), "the handler does not run again")
 		require.Equal(t, "attempts exhausted", b.doc(t, "h:e").Lookup("last_error").StringValue())
 	},
 
