@@ -15,6 +15,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -171,31 +173,51 @@ func countNotifications(f *fixture, filter bson.M) int64 {
 	return n
 }
 
-// inSlowTransaction calls write in a transaction of the driver that lasts 300 ms.
+// inSlowTransaction calls write in a transaction of the driver, which lasts until the process has looked for its commit in vain.
 func (p *process) inSlowTransaction(f *fixture, write func(ctx context.Context) error) {
 	session, err := p.client.StartSession()
 	require.NoError(f.t, err)
 	defer session.EndSession(context.Background())
 	_, err = session.WithTransaction(f.ctx(), func(ctx context.Context) (any, error) {
-		if err := write(ctx); err != nil {
+		p.sent.Reset()
+		err := write(ctx)
+		if err != nil {
 			return nil, err
 		}
-		time.Sleep(300 * time.Millisecond) // outlasts the polls that follow an engine's latest work
+		pollUntil(f, "a read has missed the commit, and another follows", func() bool {
+			return len(slices.DeleteFunc(p.sent.Commands(), func(c mongotest.Command) bool {
+				return rawbson.String(c.Body.Lookup("comment")) != notify.VisibilityComment
+			})) >= 2
+		})
 		return nil, nil
 	})
 	require.NoError(f.t, err)
+}
+
+// holdSearches keeps the process from finding work of which no notification tells it, until release is called.
+func (p *process) holdSearches() (release func()) {
+	released := make(chan struct{})
+	p.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
+		if m.Request.Lookup("filter", "due_at").Type != 0 {
+			return mongotest.Hold(released)
+		}
+		return mongotest.Pass
+	})
+	return func() { close(released) }
 }
 
 func TestWritesInATransactionOfTheDriverNeedNoPoll(t *testing.T) {
 	release := make(chan struct{})
 	step, begun := slowStep(release)
 	fn := inParallel(step, func(c *flow.Context) error {
-		if err := awaitBareSignal(c, "go"); err != nil {
+		err := awaitBareSignal(c, "go")
+		if err != nil {
 			return err
 		}
 		return flow.Do(c, "release", func(context.Context) error { close(release); return nil })
 	})
-	withWebAndWorker(t, fn, func(f *fixture, web, _ *process, w *flow.Workflow[int, int]) {
+	withWebAndWorker(t, fn, func(f *fixture, web, worker *process, w *flow.Workflow[int, int]) {
+		defer worker.holdSearches()()
 		web.inSlowTransaction(f, func(ctx context.Context) error { _, err := w.Start(ctx, "r", 0); return err })
 		awaitClosed(f, begun)
 		web.inSlowTransaction(f, func(ctx context.Context) error { return web.Signal(ctx, "r", "go", nil, "") })
@@ -206,14 +228,7 @@ func TestWritesInATransactionOfTheDriverNeedNoPoll(t *testing.T) {
 func TestWorkerClaimsANamedRunWithOneCommand(t *testing.T) {
 	var steps stepJournal
 	withWebAndWorker(t, inOrder(steps.step("a"), steps.step("b")), func(f *fixture, web, worker *process, w *flow.Workflow[int, int]) {
-		searches := make(chan struct{})
-		defer close(searches)
-		worker.proxy.OnRequest(func(m *mongotest.Message) mongotest.Action {
-			if m.Request.Lookup("filter", "due_at").Type != 0 {
-				return mongotest.Hold(searches)
-			}
-			return mongotest.Pass
-		})
+		defer worker.holdSearches()()
 		// An early notification can overtake its commit, after which the worker searches. A transaction sends none.
 		web.inSlowTransaction(f, func(ctx context.Context) error {
 			worker.sent.Reset()
