@@ -42,7 +42,8 @@ func newDirectEngine(f *fixture, cfg mongostore.Config, opts flow.Options) *dire
 			if limitCommandForm(started.Command) == "any waiter of l" {
 				e.pollID.Store(started.RequestID)
 			}
-			if hook := e.hook.Load(); hook != nil {
+			hook := e.hook.Load()
+			if hook != nil {
 				(*hook)(started.Command)
 			}
 		},

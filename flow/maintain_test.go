@@ -573,7 +573,8 @@ func startAgingRuns(f *fixture, count int, sleep time.Duration, isPaused bool) {
 	e := f.engine(flow.Options{Retention: -1})
 	w := flow.Register(e, "w", func(c *flow.Context, _ string) (int, error) {
 		// The commit of a run does not carry the checkpoint of a branch, so the scans find it.
-		if err := flow.Parallel(c, new(stepJournal).step("work")); err != nil || sleep == 0 {
+		err := flow.Parallel(c, new(stepJournal).step("work"))
+		if err != nil || sleep == 0 {
 			return 0, err
 		}
 		return 0, flow.Sleep(c, "nap", sleep)

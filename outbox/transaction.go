@@ -92,7 +92,8 @@ func (s *Store) transactAndWake(ctx context.Context, retries txnRetries, fn func
 		case !retry:
 			return err
 		default:
-			if err := shared.retries.awaitNextTry(ctx, err, time.Since(began)); err != nil {
+			err = shared.retries.awaitNextTry(ctx, err, time.Since(began))
+			if err != nil {
 				return err
 			}
 		}

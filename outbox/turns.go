@@ -57,7 +57,8 @@ func (t *keyTurns) leave(keys ...string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, key := range keys {
-		switch users := t.byKey[key]; {
+		users := t.byKey[key]
+		switch {
 		case users.count > 1:
 			users.count--
 		case len(users.waiting) > 0:

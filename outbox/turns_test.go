@@ -42,7 +42,8 @@ func (b *bundle) requireFewCommandsPerPublish(t *testing.T, limit int, before fu
 	mongotest.Concurrently(publishers, func(p int) {
 		for i := range each {
 			assert.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
-				if err := before(ctx, fmt.Sprint(p, "-", i)); err != nil {
+				err := before(ctx, fmt.Sprint(p, "-", i))
+				if err != nil {
 					return err
 				}
 				return bus.Publish(ctx, outbox.PublishOptions{Key: "k"}, placed{})
@@ -69,7 +70,8 @@ var turnsTests = tests{
 		mongotest.Concurrently(len(orders), func(p int) {
 			for i := range each {
 				assert.NoError(t, b.store.Transaction(t.Context(), func(ctx context.Context) error {
-					if err := b.store.Append(ctx, msg(fmt.Sprint("first", p, i), orders[p][0])); err != nil {
+					err := b.store.Append(ctx, msg(fmt.Sprint("first", p, i), orders[p][0]))
+					if err != nil {
 						return err
 					}
 					return b.store.Append(ctx, msg(fmt.Sprint("second", p, i), orders[p][1]))
@@ -83,7 +85,8 @@ var turnsTests = tests{
 		s, log := b.loggingStore(t, b.client)
 		var tries atomic.Int64
 		require.NoError(t, s.Transaction(t.Context(), func(ctx context.Context) error {
-			if err := s.Append(ctx, msg("slow", "k")); err != nil {
+			err := s.Append(ctx, msg("slow", "k"))
+			if err != nil {
 				return err
 			}
 			require.NoError(t, appendInTxn(t.Context(), s, msg("unrelated", "other")))

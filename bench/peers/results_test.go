@@ -18,7 +18,8 @@ func TestSelectedRowsArePublishedOnlyOnRequest(t *testing.T) {
 		t.Setenv("BENCH", tc.rows)
 		t.Setenv("BENCH_WRITE", tc.write)
 		t.Setenv("BENCH_SHORT", tc.short)
-		if got := shouldWriteResults(); got != tc.want {
+		got := shouldWriteResults()
+		if got != tc.want {
 			t.Errorf("%+v: got %v", tc, got)
 		}
 	}

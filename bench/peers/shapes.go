@@ -49,7 +49,8 @@ func measureParents(ctx context.Context, engine jobs.LocalWorkflows, m *meter) e
 // actionsLatency measures the time from the start of a run of three actions to its result.
 func actionsLatency(ctx context.Context, p openPeer, m *meter) error {
 	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
-		if err := f.RunActions(ctx); err != nil { // opens the connections
+		err := f.RunActions(ctx) // opens the connections
+		if err != nil {
 			return err
 		}
 		return m.measureLatency(ctx, claimPause, f.RunActions, now)
@@ -59,7 +60,8 @@ func actionsLatency(ctx context.Context, p openPeer, m *meter) error {
 // limitedStepDelay measures the delay of a step that needs a slot of an unused limit.
 func limitedStepDelay(ctx context.Context, p openPeer, m *meter) error {
 	return withFlow(ctx, p.peer, jobs.FlowSettings{LimitedStep: jobs.SleepingStep(0)}, options.Client(), func(f jobs.Flow) error {
-		if _, err := f.TimeLimitedStep(ctx); err != nil { // creates the limit
+		_, err := f.TimeLimitedStep(ctx) // creates the limit
+		if err != nil {
 			return err
 		}
 		return m.measureDelay(ctx, idlePause, f.TimeLimitedStep)

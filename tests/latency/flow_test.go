@@ -56,7 +56,8 @@ func (s *service) timeOfCall(c *flow.Context, call func() (int, error)) (int, er
 	if err != nil {
 		return 0, err
 	}
-	if err := flow.Parallel(c); err != nil { // stores the step's checkpoint, so that call shares no write with it
+	err = flow.Parallel(c) // stores the step's checkpoint, so that call shares no write with it
+	if err != nil {
 		return 0, err
 	}
 	if _, err := call(); err != nil {

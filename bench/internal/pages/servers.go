@@ -37,7 +37,8 @@ func formatLone(r *results, prefix string) string {
 	out := markdown.NewTable("", mongostore, "compared with", "ratio")
 	isEmpty := true
 	for _, l := range loneLines {
-		if _, ok := r.rows[prefix+l.name]; !ok {
+		_, ok := r.rows[prefix+l.name]
+		if !ok {
 			continue
 		}
 		found := r.find(prefix+l.name, mongostore, l.peer)

@@ -44,7 +44,8 @@ func (n *nudger) tryStartDirectPassLocked(limit string, s *nudgeState) bool {
 	nudged, stop := n.interceptNudgesLocked(limit)
 	passer.goroutines.Go(func() {
 		defer stop()
-		if err := passer.runPasses(limit, nudged); err != nil { // the pass under the lease reports the error if it recurs
+		err := passer.runPasses(limit, nudged)
+		if err != nil { // the pass under the lease reports the error if it recurs
 			n.mu.Lock()
 			s.directPassesResumeAt = time.Now().Add(directPassPause)
 			n.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 // IsNotifierCommand reports whether command targets a notifier's bell collection, through which processes
 // wake each other, or is a notifier's read for the end of a transaction.
 func IsNotifierCommand(command bson.Raw) bool {
-	if comment, _ := command.Lookup("comment").StringValueOK(); comment == notify.VisibilityComment {
+	comment, _ := command.Lookup("comment").StringValueOK()
+	if comment == notify.VisibilityComment {
 		return true
 	}
 	collection, ok := command.Lookup("collection").StringValueOK() // getMore names its collection in this field

@@ -68,7 +68,8 @@ func (w *workflows) TimeAsk(ctx context.Context, after time.Duration) (time.Dura
 	}
 	time.Sleep(after)
 	began := time.Now()
-	if err := w.askToDouble(ctx, id, 1); err != nil {
+	err = w.askToDouble(ctx, id, 1)
+	if err != nil {
 		return 0, err
 	}
 	took := time.Since(began)
@@ -90,7 +91,8 @@ func (w *workflows) TimeCancel(ctx context.Context, after time.Duration) (time.D
 
 // cancelSlowStep fails unless the step had begun, because the run then has no result.
 func (w *workflows) cancelSlowStep(ctx context.Context, id string, handle *flow.Handle[time.Time]) (ended time.Time, err error) {
-	if err := w.engine.Cancel(ctx, id); err != nil {
+	err = w.engine.Cancel(ctx, id)
+	if err != nil {
 		return time.Time{}, err
 	}
 	return handle.Result(ctx)

@@ -138,7 +138,8 @@ func (w *workflows) CountStored(ctx context.Context) (runs, checkpoints int64, e
 	var found []struct {
 		ID string `bson:"_id"`
 	}
-	if err := cursor.All(ctx, &found); err != nil {
+	err = cursor.All(ctx, &found)
+	if err != nil {
 		return 0, 0, err
 	}
 	var results atomic.Int64

@@ -48,7 +48,8 @@ func registerThreeActions(e *flow.Engine) *flow.Workflow[jobs.Payload, int] {
 		func(context.Context, jobs.Payload, jobs.Payload) error { return nil })
 	return flow.Register(e, "actions", func(c *flow.Context, input jobs.Payload) (done int, err error) {
 		for i := range actionsPerRun {
-			if _, err := book.Do(c, strconv.Itoa(i), input); err != nil {
+			_, err := book.Do(c, strconv.Itoa(i), input)
+			if err != nil {
 				return done, err
 			}
 			done++

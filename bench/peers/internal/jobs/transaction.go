@@ -18,7 +18,8 @@ func InDriverTransaction(ctx context.Context, client *mongo.Client, write Call) 
 	}
 	defer session.EndSession(ctx)
 	_, err = session.WithTransaction(ctx, func(ctx context.Context) (any, error) {
-		if err := write(ctx); err != nil {
+		err := write(ctx)
+		if err != nil {
 			return nil, err
 		}
 		time.Sleep(TransactionTime)
