@@ -369,7 +369,8 @@ func TestLimitDropsTheTicketsThatAReplayDoesNotReach(t *testing.T) {
 
 func TestLimitHoldsAcrossEngines(t *testing.T) {
 	withLimits(t, func(t *testing.T, f *fixture) {
-		const concurrency, runs = 3, 24
+		const concurrency = 3
+		runs := mongotest.Scale(t, 24, 12)
 		var inSteps overlap
 		meet, _ := newRendezvous(f, concurrency) // the first steps prove that all slots are used
 		opts := concurrencyOf(concurrency)

@@ -168,7 +168,8 @@ var appendTests = tests{
 	},
 
 	"ConcurrentPublishersOfOneKeyKeepOrderAndLoseNothing": func(t *testing.T, b *bundle) {
-		publishers, events := 16, mongotest.Scale(t, 500, 100)
+		const publishers = 16
+		events := mongotest.Scale(t, 500, 40)
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer cancel()
 		var left atomic.Int64

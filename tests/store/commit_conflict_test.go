@@ -190,7 +190,8 @@ var conflictTests = tests{
 	// 16 writers make 1,000 commits to one execution while a sweep acks its events and spawns.
 	// MONGOSTORE_TEST_WRITERS and MONGOSTORE_TEST_COMMITS override the counts.
 	"ConcurrentWritersLoseNothing": func(t *testing.T, b *bundle) {
-		writers, commits := mongotest.EnvInt(t, "MONGOSTORE_TEST_WRITERS", 16), b.rounds(t, mongotest.EnvInt(t, "MONGOSTORE_TEST_COMMITS", 1000))
+		writers := mongotest.EnvInt(t, "MONGOSTORE_TEST_WRITERS", mongotest.Scale(t, 16, 6))
+		commits := b.rounds(t, mongotest.EnvInt(t, "MONGOSTORE_TEST_COMMITS", 1000))
 		for name, block := range map[string]int{"WithoutSeqBlock": 0, "WithSeqBlock": 50} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
