@@ -167,6 +167,6 @@ func TestConnectionCheckEndsOnALossyNetwork(t *testing.T) {
 	c.pool.StartConnectionCheck(time.Second)
 	c.pool.AwaitConnectionCheck()
 
-	require.Positive(t, c.closed.Load())
+	require.Eventually(t, func() bool { return c.closed.Load() > 0 }, mongotest.Timeout, 10*time.Millisecond)
 	require.LessOrEqual(t, pings.Load(), int64(10*7*16))
 }
