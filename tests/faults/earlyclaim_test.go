@@ -3,6 +3,7 @@ package faults_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"sync"
 	"testing"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/storage/document"
+	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
@@ -175,9 +178,24 @@ func (a *earlyClaimApp) awaitCalls(t *testing.T, id string) {
 
 func (a *earlyClaimApp) awaitClaimsWithoutCalls(t *testing.T, db *mongo.Database, id string) {
 	require.Eventually(t, func() bool {
+		announceIfUnclaimed(t, db, "", id)
+		announceIfUnclaimed(t, db, "flow_", id)
 		return countLeases(t, db, id) == earlyClaimKinds || len(a.callsFor(id)) > 0
 	}, mongotest.Timeout, 10*time.Millisecond)
 	require.Empty(t, a.callsFor(id), calledTooEarly)
+}
+
+// announceIfUnclaimed repeats the notification of an execution's first commit. The product's own notification can overtake the commit,
+// and a relay then finds the commit only once it is durable.
+func announceIfUnclaimed(t *testing.T, db *mongo.Database, prefix, id string) {
+	doc, err := db.Collection(prefix+"executions").FindOne(t.Context(), bson.M{"_id": id, "lease": nil}).Raw()
+	if errors.Is(err, mongo.ErrNoDocuments) || !assert.NoError(t, err) {
+		return
+	}
+	commit := notify.Commit{ExecutionID: id, ID: bson.ObjectID(document.SlotOf(doc, 1)), IsInFlight: true}
+	notifier := notify.New(db, prefix, slog.Default())
+	notifier.NotifyOfCommit(doc.Lookup("due_at").Double(), commit)
+	assert.NoError(t, notifier.Flush(t.Context()))
 }
 
 func countLeases(t *testing.T, db *mongo.Database, id string) (leases int64) {

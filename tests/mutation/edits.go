@@ -45,10 +45,9 @@ var outboxEdits = []Edit{
 
 var rootEdits = []Edit{
 	{
-		Rule: "a claim does not wait for a majority", File: "claim_take.go",
-		Old: "res, err := s.updateExecutions(ctx, n, build)",
-		New: "filter, update := build(0, n); concern := *s.cfg.WriteConcern; concern.W = 1; " +
-			"res, err := s.executions.Clone(options.Collection().SetWriteConcern(&concern)).UpdateMany(ctx, filter, update)",
+		Rule: "a claim does not wait for a majority", File: "internal/base/mongox/durable_writes.go",
+		Old: "}{concern.W, concern.Journal}",
+		New: "}{1, concern.Journal}",
 	},
 	{
 		Rule: "a commit that takes the lease counts as a started attempt", File: "internal/storage/document/commit_lease.go",
