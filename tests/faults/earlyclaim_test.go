@@ -178,8 +178,9 @@ func (a *earlyClaimApp) awaitCalls(t *testing.T, id string) {
 
 func (a *earlyClaimApp) awaitClaimsWithoutCalls(t *testing.T, db *mongo.Database, id string) {
 	require.Eventually(t, func() bool {
-		announceIfUnclaimed(t, db, "", id)
-		announceIfUnclaimed(t, db, "flow_", id)
+		for _, prefix := range []string{"", "flow_"} {
+			assert.NoError(t, announceIfUnclaimed(t.Context(), db, prefix, id))
+		}
 		return countLeases(t, db, id) == earlyClaimKinds || len(a.callsFor(id)) > 0
 	}, mongotest.Timeout, 10*time.Millisecond)
 	require.Empty(t, a.callsFor(id), calledTooEarly)
@@ -187,15 +188,18 @@ func (a *earlyClaimApp) awaitClaimsWithoutCalls(t *testing.T, db *mongo.Database
 
 // announceIfUnclaimed repeats the notification of an execution's first commit. The product's own notification can overtake the commit,
 // and a relay then finds the commit only once it is durable.
-func announceIfUnclaimed(t *testing.T, db *mongo.Database, prefix, id string) {
-	doc, err := db.Collection(prefix+"executions").FindOne(t.Context(), bson.M{"_id": id, "lease": nil}).Raw()
-	if errors.Is(err, mongo.ErrNoDocuments) || !assert.NoError(t, err) {
-		return
+func announceIfUnclaimed(ctx context.Context, db *mongo.Database, prefix, id string) error {
+	doc, err := db.Collection(prefix+"executions").FindOne(ctx, bson.M{"_id": id, "lease": nil}).Raw()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 	commit := notify.Commit{ExecutionID: id, ID: bson.ObjectID(document.SlotOf(doc, 1)), IsInFlight: true}
 	notifier := notify.New(db, prefix, slog.Default())
 	notifier.NotifyOfCommit(doc.Lookup("due_at").Double(), commit)
-	assert.NoError(t, notifier.Flush(t.Context()))
+	return notifier.Flush(ctx)
 }
 
 func countLeases(t *testing.T, db *mongo.Database, id string) (leases int64) {
