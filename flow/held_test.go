@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/flow"
+	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
@@ -179,6 +181,29 @@ func TestCarriedCheckpointIsInsertedIfItsCommitIsSlow(t *testing.T) {
 
 		f.requireStatus(e, "r", "DONE")
 		require.Equal(t, resultsOf("a"), f.checkpoints(e, "r"))
+	})
+}
+
+func TestFullRunKeepsItsRepliesInsteadOfCarryingACheckpoint(t *testing.T) {
+	mongotest.SkipIfShort(t, "is a variant")
+	onAnyServer(t, func(t *testing.T, f *fixture) {
+		e, proxy := engineBehindProxy(f, flow.Options{})
+		proxy.OnRequest(func(m *mongotest.Message) mongotest.Action { // the run has room for only one of the two
+			if m.Command == "update" && bytes.Contains(m.Request, []byte("last_checkpoint")) && bytes.Contains(m.Request, []byte("receipt")) {
+				return mongotest.Reject(mongox.CodeObjectTooLarge)
+			}
+			return mongotest.Pass
+		})
+		answer := func(c *flow.Context) error { return flow.Answer(c, "pay", 0, func(int) string { return "receipt" }) }
+		run := start(f, registerProcedure(withHeldQueue(e), "w", inOrder(answer, new(stepJournal).step("last"))), "r", 0)
+		f.run(e)
+		require.NoError(t, e.Ask(f.ctx(), "r", "pay", 1, "key", nil))
+		result(f, run)
+
+		var reply string
+		require.NoError(t, e.Ask(f.ctx(), "r", "pay", 1, "key", &reply))
+		require.Equal(t, "receipt", reply)
+		require.Contains(t, f.checkpoints(e, "r"), "step last: result")
 	})
 }
 

@@ -138,7 +138,13 @@ func (a *activation) commitOutcome(o outcome, carried *checkpoint) error {
 		if err != nil {
 			return err
 		}
-		err = a.retryTransient(ctx, func() error { return a.commitShrinkingIfTooLarge(ctx, &r, ch) })
+		err = a.retryTransient(ctx, func() error {
+			if carried == nil {
+				return a.commitShrinkingIfTooLarge(ctx, &r, ch)
+			}
+			_, err := a.runs.Commit(ctx, &r, ch) // must not drop replies to make room for a checkpoint that can be inserted instead
+			return err
+		})
 		a.nudgeLimitsIfChanged(&r.Header, a.view.run.Tickets, r.Tickets, err)
 		switch {
 		case err == nil:
