@@ -64,8 +64,8 @@ func (c *Context) storeAfterHeld(cp *checkpoint) {
 // closePipeline stores the queued checkpoints after the function has ended with o. It leaves out a held one that the final commit may
 // carry, and returns it. That requires that no effect precedes the commit, such as cancelling children or settling a stream.
 //
-// The result of an action or a payment is never carried. During a deploy, a process that reads only the collection would conclude that the
-// charge has not happened.
+// The result of an action, or of a step with its own IgnoreCancel, is never carried. During a deploy, a process that reads only the
+// collection would conclude that the charge has not happened.
 func (a *activation) closePipeline(o outcome) (carried *checkpoint, _ error) {
 	a.pipeline.close()
 	hasSucceeded := o.returned && o.status == runformat.Done && !a.hasFailed()

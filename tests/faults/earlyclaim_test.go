@@ -164,7 +164,7 @@ func (a *earlyClaimApp) submit(ctx context.Context, id string) submission {
 	return errs
 }
 
-// awaitCalls also waits until the work is complete, so that no write of it is in flight when replication stops.
+// awaitCalls also waits until the event and the run are acknowledged, so that their writes are not in flight when replication stops.
 func (a *earlyClaimApp) awaitCalls(t *testing.T, id string) {
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		require.ElementsMatch(c, []string{"event", "delivery", "step"}, a.callsFor(id))
@@ -176,6 +176,7 @@ func (a *earlyClaimApp) awaitCalls(t *testing.T, id string) {
 	}, mongotest.Timeout, 10*time.Millisecond)
 }
 
+// awaitClaimsWithoutCalls announces the work until all of it is claimed, and checks that none of it has run.
 func (a *earlyClaimApp) awaitClaimsWithoutCalls(t *testing.T, db *mongo.Database, id string) {
 	require.Eventually(t, func() bool {
 		for _, prefix := range []string{"", "flow_"} {

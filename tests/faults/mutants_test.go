@@ -34,7 +34,7 @@ var mutants = []struct{ rule, pkg, test string }{
 	{"a read joins a command in flight", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"a batched insert hides a duplicate ID", "tests/faults", "TestLinearizableWithLostReplies/standalone"},
 	{"writes use w:1 without the journal", "tests/faults", "TestUnreplicatedWritesAreRolledBack"},
-	{"a claim does not wait for a majority", "tests/faults", "TestNothingRunsForAnUndoneCommit"},
+	{"a claim by name does not wait for a majority", "tests/faults", "TestNothingRunsForAnUndoneCommit"},
 	{"outbox: waiting delivery is not marked for repair", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedAfterTheClaim"},
 	{"outbox: claim does not recheck the key", "outbox", propertyTest},
 	{"outbox: completion does not promote the next delivery", "outbox", "TestACrashAfterCompleteBlocksNoKey/NextAppendedBeforeTheClaim"},

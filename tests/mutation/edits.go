@@ -45,7 +45,7 @@ var outboxEdits = []Edit{
 
 var rootEdits = []Edit{
 	{
-		Rule: "a claim does not wait for a majority", File: "internal/base/mongox/durable_writes.go",
+		Rule: "a claim by name does not wait for a majority", File: "internal/base/mongox/durable_writes.go",
 		Old: "}{concern.W, concern.Journal}",
 		New: "}{1, concern.Journal}",
 	},
