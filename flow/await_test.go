@@ -237,10 +237,15 @@ func TestWorkerClaimsANamedRunWithOneCommand(t *testing.T) {
 		})
 		result(f, w.Handle("alice"))
 
-		isForTheRun := func(target string) bool {
-			return slices.Contains([]string{"findAndModify flow_executions", "update flow_executions", "find flow_checkpoints"}, target)
+		var targets []string
+		for _, command := range worker.sent.Commands() {
+			target := commandTarget(command.Body)
+			isWrite := target == "findAndModify flow_executions" || target == "update flow_executions"
+			isReplay := target == "find flow_checkpoints" && command.Body.Lookup("limit").Type == 0 // the scan for orphans has a limit
+			if isWrite || isReplay {
+				targets = append(targets, target)
+			}
 		}
-		targets := slices.DeleteFunc(targetsExceptPolls(worker.sent), func(target string) bool { return !isForTheRun(target) })
 		require.Equal(t, []string{"findAndModify flow_executions", "update flow_executions"}, targets)
 		require.Equal(t, []string{"a", "b"}, steps.all())
 
