@@ -61,11 +61,10 @@ linters:
         # The layers, from the lowest; see .github/CONTRIBUTING.md#source-layout. With list-mode lax, a package may import anything
         # from other modules, and from this one only what allow lists.
         layer-base:
-          files: ["**/internal/base/**", "**/internal/texts/**", "!$test"]
+          files: ["**/internal/base/**", "!$test"]
           list-mode: lax
           allow:
             - github.com/execstore/mongostore/internal/base
-            - github.com/execstore/mongostore/internal/texts
           deny: &this-module
             - pkg: github.com/execstore/mongostore
               desc: a package may import only its own layer and lower ones
@@ -75,7 +74,6 @@ linters:
           allow:
             - github.com/execstore/mongostore/internal/base
             - github.com/execstore/mongostore/internal/storage
-            - github.com/execstore/mongostore/internal/texts
           deny: *this-module
         layer-stores:
           files: ["${base-path}/*.go", "${base-path}/outbox/**", "!$test"]
@@ -84,7 +82,6 @@ linters:
             - github.com/execstore/mongostore$
             - github.com/execstore/mongostore/internal/base
             - github.com/execstore/mongostore/internal/storage
-            - github.com/execstore/mongostore/internal/texts
           deny: *this-module
         layer-runs:
           files: ["**/internal/admin/**", "**/internal/runs/**", "!$test"]
@@ -95,7 +92,6 @@ linters:
             - github.com/execstore/mongostore/internal/base
             - github.com/execstore/mongostore/internal/runs
             - github.com/execstore/mongostore/internal/storage
-            - github.com/execstore/mongostore/internal/texts
             - github.com/execstore/mongostore/outbox
           deny: *this-module
         layer-flow:
@@ -137,8 +133,6 @@ linters:
       lines: 60
       statements: -1 # the line limit is sufficient
       ignore-comments: true
-    lll: # make lint applies this linter only to new lines
-      line-length: 140
     nolintlint:
       require-explanation: true
       require-specific: true

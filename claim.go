@@ -15,11 +15,11 @@ import (
 
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/readahead"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/scanbound"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // ClaimOptions configures [Store.Claim].

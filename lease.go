@@ -12,8 +12,8 @@ import (
 
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // A lease is stored in its execution's document. Every write under a lease filters on the lease token, so a

@@ -16,13 +16,13 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/scanbound"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Handlers are the functions that a [Relay] calls to deliver entries. The result of a call decides what happens next:

@@ -7,8 +7,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/document"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // maxRepairRounds limits how often Repair reads the document and applies fixes. A repair needs at most four rounds. The

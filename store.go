@@ -17,12 +17,12 @@ import (
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/codec"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
 	"github.com/execstore/mongostore/internal/storage/sequence"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Store keeps executions in one collection, one document per execution. Create one with New or Connect, and call Setup

@@ -10,9 +10,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/storage/runformat"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // CheckReplay reports whether this engine's code can continue a stored run. Call it with the new code before a deploy, for each unfinished

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/storage/runformat"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Context is the state of one branch of a run: the function itself, or a branch of Parallel, ForEach or Map. Only

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/base/causes"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/runformat"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // This file collects the differences that an operator may accept, and applies those that are accepted. A dry run goes on after such a

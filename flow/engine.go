@@ -17,13 +17,13 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/runs/limits"
 	"github.com/execstore/mongostore/internal/runs/runlog"
 	"github.com/execstore/mongostore/internal/runs/runquery"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
 	"github.com/execstore/mongostore/internal/storage/shardkey"
-	"github.com/execstore/mongostore/internal/texts"
 	"github.com/execstore/mongostore/outbox"
 )
 
@@ -174,7 +174,7 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		Workers: opts.Workers, Batch: opts.Workers, GiveUpAfter: -1, HandlerTimeout: -1,
 		LeaseFor: opts.LeaseFor, PollEvery: opts.PollEvery, StopTimeout: opts.StopTimeout, StuckAfter: opts.StuckAfter,
 	})
-	if bad := (*mongostore.ValidationError)(nil); errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*mongostore.ValidationError](err); ok {
 		return nil, invalid("Options."+strings.TrimSuffix(strings.TrimPrefix(bad.Field, "RelayConfig."), " and Batch"), bad.Reason)
 	}
 	if err == nil {

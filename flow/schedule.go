@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/runformat"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Schedule starts a run of w at each time that next returns. The run has the ID "<name>@<time in RFC 3339, UTC>", and the input that in

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/execstore/mongostore/internal/admin"
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/outbox"
 )
 

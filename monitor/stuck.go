@@ -2,7 +2,7 @@ package monitor
 
 import (
 	"github.com/execstore/mongostore"
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 type stuckPage struct {

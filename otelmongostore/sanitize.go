@@ -3,7 +3,7 @@ package otelmongostore
 import (
 	"go.opentelemetry.io/otel/attribute"
 
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // sanitizeAttributes returns a copy of attributes in which all text is valid UTF-8 of bounded length. OTLP exporters drop

@@ -9,7 +9,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/execstore/mongostore/flow"
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // StepInterceptor traces the steps of workflows. Use it as flow.Options.Interceptor, and Carry as the store's

@@ -13,9 +13,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/notify"
 	"github.com/execstore/mongostore/internal/storage/runner"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // BusConfig configures a Bus. The zero value of each field selects its default. Negative values are invalid

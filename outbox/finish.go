@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // Complete marks deliveries as successfully handled, which makes the next delivery of each key claimable. An
@@ -50,8 +50,8 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	}
 	var lost []string
 	for chunk := range slices.Chunk(requests, maxDeliveriesPerCommand) {
-		var lostErr *mongostore.LeaseLostError
-		if err := s.finishDeliveries(ctx, chunk); errors.As(err, &lostErr) {
+		err := s.finishDeliveries(ctx, chunk)
+		if lostErr, ok := errors.AsType[*mongostore.LeaseLostError](err); ok {
 			lost = append(lost, lostErr.IDs...)
 		} else if err != nil {
 			return wrapErr("complete", err)

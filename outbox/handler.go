@@ -10,9 +10,9 @@ import (
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/base/wait"
 	"github.com/execstore/mongostore/internal/storage/runner"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // The methods in this file let package runner claim, renew, release and process a subscription's deliveries.

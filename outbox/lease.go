@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a lease. An

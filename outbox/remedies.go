@@ -6,7 +6,7 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // RetryNow ends the backoff of pending deliveries that have failed, wakes their handlers, and returns how many it

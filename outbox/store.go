@@ -21,8 +21,8 @@ import (
 	"github.com/execstore/mongostore/internal/base/codec"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/notify"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Config configures a Store. Only Database is required.

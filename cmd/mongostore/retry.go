@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/runs/runquery"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 const retryEffect = "be retried now"

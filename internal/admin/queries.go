@@ -12,8 +12,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// Queries are the admin queries that both stores have. The methods are documented on their implementations, in admin.go of each store's
-// package.
+// Queries are the admin queries that both stores have. The methods are documented on their implementations, in monitor_queries.go of
+// each store's package.
 type Queries interface {
 	Clock() mongostore.Clock
 	Now() time.Time
@@ -23,7 +23,7 @@ type Queries interface {
 	Pending(ctx context.Context) ([]Pending, error)
 }
 
-// executionQueries are implemented in admin.go and admin_activity.go of package mongostore.
+// executionQueries are implemented in monitor_queries.go, monitor_activity.go and test_support.go of package mongostore.
 type executionQueries interface {
 	Queries
 	Origin() (*mongostore.Store, string)
@@ -66,7 +66,7 @@ type executionQueries interface {
 	QueuedCalls() int
 }
 
-// deliveryQueries are implemented in admin.go of package outbox.
+// deliveryQueries are implemented in monitor_queries.go and monitor_activity.go of package outbox.
 type deliveryQueries interface {
 	Queries
 	Handlers(ctx context.Context, after string, limit int) ([]string, error)

@@ -15,10 +15,10 @@ import (
 	"github.com/execstore/mongostore/internal/admin"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/storage/document"
 	"github.com/execstore/mongostore/internal/storage/indexes"
 	"github.com/execstore/mongostore/internal/storage/runformat"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Set reads and changes the limits of one queue of runs. It is safe for concurrent use.

@@ -8,7 +8,7 @@ import (
 	"runtime/debug"
 	"time"
 
-	"github.com/execstore/mongostore/internal/texts"
+	"github.com/execstore/mongostore/internal/base/texts"
 )
 
 // Permanent marks err as not retryable. It returns nil if err is nil.
@@ -35,8 +35,8 @@ func Postpone(d time.Duration, err error) error {
 
 // IsPostponed reports whether err was wrapped by Postpone.
 func IsPostponed(err error) bool {
-	var retry *retryAfterError
-	return errors.As(err, &retry) && retry.isPostponed
+	retry, ok := errors.AsType[*retryAfterError](err)
+	return ok && retry.isPostponed
 }
 
 // maxPostponements is how often work may be postponed before its failures count as attempts. It must outlast the locks
@@ -51,8 +51,8 @@ const maxPostponements = 20
 // error that counts as a failed attempt, and whose backoff is at least as long as the postponement. Other errors are
 // returned unchanged.
 func LimitPostponements(count *int, err error) error {
-	var retry *retryAfterError
-	if !errors.As(err, &retry) || !retry.isPostponed {
+	retry, ok := errors.AsType[*retryAfterError](err)
+	if !ok || !retry.isPostponed {
 		return err
 	}
 	if *count >= maxPostponements {

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/execstore/mongostore/internal/base/mongox"
+	"github.com/execstore/mongostore/internal/base/texts"
 	"github.com/execstore/mongostore/internal/base/wait"
-	"github.com/execstore/mongostore/internal/texts"
 )
 
 // Source supplies the work of a Runner. T is a pointer to a lease. The methods are called concurrently. A

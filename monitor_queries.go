@@ -14,7 +14,6 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 
-	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/base/rawbson"
 	"github.com/execstore/mongostore/internal/storage/document"
@@ -22,7 +21,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/indexes"
 )
 
-// adminQueries extends a Store with queries for monitoring and tests. Package admin lists them in an interface.
+// adminQueries extends a Store with the queries of the monitor, the command and tests. Package admin lists them in an interface.
 // The cost of each query depends on the size of its result, not on the size of the collection.
 type adminQueries struct{ *Store }
 
@@ -80,27 +79,6 @@ func (adminQueries) DecodeSummary(doc bson.Raw) Summary {
 
 // Now returns the current time of Config.Clock.
 func (q adminQueries) Now() time.Time { return q.cfg.Clock.Now() }
-
-// ExtendClaimTimeout gives all of Config.OpTimeout to each poll of the shards, and to each write that takes or releases leases.
-// Tests call it before they use the store, because a claim that times out sends more commands and returns fewer leases.
-func (q adminQueries) ExtendClaimTimeout() {
-	q.claims.lockWait = q.cfg.OpTimeout
-	q.claims.minPollTimeout = q.cfg.OpTimeout
-}
-
-// ExtendNextClaimTimeout extends only the timeout of a claim's writes, which adapts to the server again after one write.
-func (q adminQueries) ExtendNextClaimTimeout() { q.claims.extendTimeoutForClaimRetry(true) }
-
-// ResetBatchers lets a test decide when queued calls are sent. No call may be in flight.
-func (q adminQueries) ResetBatchers(cfg batch.Config) { q.initBatchers(cfg) }
-
-// SetInsertBatcher lets a test intercept first commits. No call may be in flight.
-func (q adminQueries) SetInsertBatcher(g *batch.Group[bson.Raw, bool]) { q.insertBatcher = g }
-
-// QueuedCalls returns the number of loads and commits that wait for a shared command.
-func (q adminQueries) QueuedCalls() int {
-	return q.loadBatcher.QueueLen() + q.insertBatcher.QueueLen() + q.updateBatcher.QueueLen() + q.secondUpdateBatcher.QueueLen()
-}
 
 // MissingIndexes returns the names of the indexes that Setup would create, or nil if the check fails.
 func (q adminQueries) MissingIndexes(ctx context.Context) []string {
