@@ -3,8 +3,8 @@ module github.com/execstore/mongostore/tests/browser
 go 1.27.5
 
 require (
-	github.com/chromedp/cdproto v0.162.8
-	github.com/chromedp/chromedp v0.25.0
+	github.com/chromedp/cdproto v0.162.11
+	github.com/chromedp/chromedp v0.25.3
 	github.com/execstore/mongostore v0.0.0
 	github.com/stretchr/testify v1.12.1
 )
