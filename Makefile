@@ -3,10 +3,11 @@
 #   TESTFLAGS  extra flags for go test               (e.g. '-run Commit -count 3')
 #   SKIPS      file listing the tests that may skip  (default: any test may)
 #   FUZZTIME   duration of each fuzz target          (default: 10s)
+#   SCENARIO   other tests for test/faults: kills, sharded, flow or limits
 #   DURATION   duration of each fault scenario       (default: 10s)
-#   RUNS       runs of test/faults/flow and /limits  (default: 10000)
-#   TOPOLOGY   the server of test/race, /all, /core and /faults/flow and /limits:
-#              standalone, or for faults sharded     (default: replicaset)
+#   RUNS       runs of the scenarios flow and limits (default: 10000)
+#   TOPOLOGY   the server of test/race, /all, /core and of the scenarios flow and limits:
+#              standalone, or for scenarios sharded  (default: replicaset)
 #   HOSTS      long makes test/hosts inject 30 faults, and record the result
 #   COVER      1 makes test and test/large record coverage for cover/check
 #   COVERAGE   statement coverage that cover needs   (default: 90)
@@ -16,6 +17,7 @@
 
 GO        ?= go
 FUZZTIME  ?= 10s
+SCENARIO  ?= default
 DURATION  ?= 10s
 RUNS      ?= 10000
 TOPOLOGY  ?= replicaset
@@ -34,14 +36,10 @@ export GOFLAGS := $(NO_DWARF) $(filter-out $(NO_DWARF),$(shell $(GO) env GOFLAGS
 # Tools are built because `go run` adds a line to error output and hides exit codes.
 TOOLS     = $(GO) build -o .bin/ ./internal/testenv/withmongo ./scripts/rerun
 WITHMONGO = .bin/withmongo
-FAULTS    = $(CURDIR)/.bin/faults.jsonl
 TEST      = env GO='$(GO)' SKIPS='$(abspath $(SKIPS))' '$(CURDIR)/scripts/test'
 MODULES   = . otelmongostore tests/browser tests/values bench bench/peers
 GOLANGCI  = $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 GOFILES   = $(shell git ls-files '*.go')
-
-# The limit on line length applies to the lines that were written after this commit.
-LINE_LIMIT_SINCE = d315a74
 
 # The race detector needs cgo (a C compiler) and one of these architectures.
 RACE := $(if $(and $(filter 1,$(shell $(GO) env CGO_ENABLED)),$(filter amd64 arm64 ppc64le s390x,$(shell $(GO) env GOARCH))),-race)
@@ -61,7 +59,7 @@ OTHER_PKGS    = $(call list_packages,$(OTHER_PATTERN))
 ALL_PKGS      = $(call list_packages,.)
 
 # The packages that implement the concurrent parts of the stores and of flow. test/all checks the others too.
-RACE_PKGS = ./flow ./tests/store ./tests/batching ./outbox . ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
+RACE_PKGS = ./flow ./tests/store ./tests/costs ./outbox . ./internal/runs/limits $(addprefix ./internal/base/,batch mongox) \
 	$(addprefix ./internal/storage/,runner notify sequence readahead scanbound)
 
 # $(call rerun,PREFIX,EARLIER,NAME,FLAGS) runs the tests that logged PREFIX in the run EARLIER.
@@ -81,16 +79,12 @@ SHARDED_CONTRACT = Commit|Conflict|MovedIDs|Leases|Claims|Relay|Transactions|Out
 SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRetention.*|TestLimitOrdersRuns.*|TestLimitHolds.*
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestOrderBehindARouter|TestTakeover|TestTransactionalHandlers
 
-# The tests of test/driver: those that depend most on the driver's errors, sessions, timeouts and unexported fields.
-DRIVER_CONTRACT = Commit|Conflict|Load|Claims|Transactions|Outcome|OutcomeReplicated
-DRIVER_TESTS    = TestAppend|TestTransactionalHandlers|TestWorkflowContinuesOnAnotherEngine|TestLostReply.*
-
-# The tests of test/core: those whose commands, query plans or server errors can differ between MongoDB versions.
-CORE_CONTRACT = Commit|Load|Claims|Timers
-CORE_STORE    = TestNothingIsAcknowledged|TestWriteConcernMatchesTopology|TestWriteWhenHelloIsLost|WriteOnlyUser|TestWorkflowContinues
-CORE_OUTBOX   = ^(TestAppend|TestClaim|TestFinish|TestTransaction|TestTransactionalHandlers|TestServerErrorsInATransaction)$$
-CORE_FLOW     = TestCheckpointQueryCost|TestLimitQueryCost|TestTransactionKeepsOnly|TestSignalsBeforeDuring|TestWaitTimesOut|TestChildOutlives|ClaimsANamedRun
-CORE_RUNS     = AtABoundedCost|TestTallyCounts|TestSchedulesReport
+# The core tests, which test/core and test/driver run: those that depend most on the server's version or on the driver's.
+CORE_TESTS = TestContract/^(Standalone|ReplicaSet)$$/(Commit|Conflict|Load|Claims|Timers|Transactions|Outcome) \
+	TestNothingIsAcknowledged TestWriteConcernMatchesTopology TestWriteWhenHelloIsLost WriteOnlyUser \
+	^TestAppend$$ ^TestClaim$$ ^TestFinish$$ ^TestTransaction$$ ^TestTransactionalHandlers$$ ^TestServerErrorsInATransaction$$ \
+	TestWorkflowContinues ^TestLostReply TestCheckpointQueryCost TestLimitQueryCost TestTransactionKeepsOnly TestSignalsBeforeDuring \
+	TestWaitTimesOut TestChildOutlives ClaimsANamedRun AtABoundedCost TestTallyCounts TestSchedulesReport
 
 # Non-empty if PKGS or TESTFLAGS changes which tests run. The budget and the other modules are then skipped.
 NARROWED = $(PKGS)$(filter -run% -skip% -short% -count%,$(TESTFLAGS))
@@ -127,8 +121,7 @@ fmt: ## format the code
 
 .PHONY: lint
 lint: ## run golangci-lint (the first run compiles it, which takes minutes)
-	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./... && \
-		$(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) --enable-only lll --new-from-rev $(LINE_LIMIT_SINCE) ./...) || exit; done
+	@for module in $(MODULES); do (cd $$module && $(GOLANGCI) run --config '$(CURDIR)/.golangci.yaml' $(LINTFLAGS) ./...) || exit; done
 
 .PHONY: vet
 vet: ## run go vet on every module; GOOS and GOARCH select another system
@@ -202,11 +195,12 @@ test/all: ## repeat test, test/large, /other, /otel, /browser and /values under 
 	@$(if $(NARROWED),,$(MAKE) --no-print-directory test/otel test/browser test/values TESTFLAGS='$(RACE) $(TESTFLAGS)')
 
 .PHONY: test/core
-test/core: ## run the tests of the stores and flow that depend most on the server's version
+test/core: ## run the tests that depend most on the version of the server or of the driver
 	@$(TOOLS)
+	@$(WITHMONGO) -memory -- $(TEST) core-internals -short $(TESTFLAGS) ./internal/base/mongox ./internal/base/codec
 	@MONGOSTORE_TEST_TOPOLOGY=$(TOPOLOGY) $(WITHMONGO) -memory -- $(TEST) core -timeout 20m -parallel $(PARALLEL) \
-		-run '$(CORE_STORE)|$(CORE_OUTBOX)|$(CORE_FLOW)|$(CORE_RUNS)|TestContract/^(Standalone|ReplicaSet)$$/($(CORE_CONTRACT))' \
-		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/commands ./internal/base/mongox ./internal/runs/runquery
+		-run "$$(echo '$(CORE_TESTS)' | tr ' ' '|')" \
+		$(TESTFLAGS) ./tests/store ./outbox ./flow ./tests/costs ./internal/base/mongox ./internal/runs/runquery
 
 .PHONY: test/sharded test/sharded/quick
 test/sharded test/sharded/quick: export MONGOSTORE_TEST_SERVER ?= uri,path,conda,download
@@ -262,12 +256,11 @@ test/install: ## install the library, the command and otelmongostore from the la
 	@$(WITHMONGO) -only standalone -memory -- env GO='$(GO)' scripts/with-local-origin HEAD '$(CURDIR)/scripts/check-install'
 
 .PHONY: test/driver
-test/driver: ## run core tests with the newest driver, which go mod tidy selects for users; go.mod stays unchanged
-	@$(TOOLS) && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
+test/driver: ## run test/core with the newest driver, which go mod tidy selects for users; go.mod stays unchanged
+	@mkdir -p .bin && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
 	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
 	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
-	@$(WITHMONGO) -memory -- sh -c "$(TEST) driver-internals -modfile .bin/driver.mod -short ./internal/base/mongox ./internal/base/codec && \
-		$(TEST) driver -modfile .bin/driver.mod -short -parallel 6 -run 'TestContract/.*/^($(DRIVER_CONTRACT))\$$|^($(DRIVER_TESTS))\$$' ./tests/store ./outbox ./flow"
+	@$(MAKE) --no-print-directory test/core TESTFLAGS='-modfile .bin/driver.mod $(TESTFLAGS)'
 
 .PHONY: cover cover/check
 cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
@@ -287,33 +280,28 @@ fmt/check: ## fail if any file needs formatting
 
 ## Faults, and the figures in docs/fault-tests.md
 
+# The variables and the tests of each SCENARIO.
+FAULT_ENV_kills   = MONGOSTORE_TEST_TOPOLOGY=replicaset
+FAULT_ENV_sharded = MONGOSTORE_TEST_SHARDED_FAULTS=1
+FAULT_ENV_flow    = MONGOSTORE_TEST_FLOW_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY)
+FAULT_ENV_limits  = MONGOSTORE_TEST_LIMITS_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY)
+FAULT_TESTS_default = ./tests/faults
+FAULT_TESTS_kills   = -run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
+FAULT_TESTS_sharded = -run '^TestShardedCluster$$' ./tests/faults
+FAULT_TESTS_flow    = -run '^TestFlowSurvivesKills$$' ./tests/faults
+FAULT_TESTS_limits  = -run '^TestLimitsSurviveKills$$' ./tests/faults
+
 .PHONY: test/faults
-test/faults: FAULT_ENV = MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(FAULTS)
-test/faults: FAULT_TIMEOUT = -timeout $(if $(filter 10s,$(DURATION)),20m,8h)
-test/faults: ## inject server, network and process faults for DURATION, and check that nothing is lost
+test/faults: REPORT = $(CURDIR)/.bin/faults-$(SCENARIO)-$(TOPOLOGY)$(MONGOSTORE_TEST_VERSION:%=-%).jsonl
+test/faults: FAULT_ENV = $(FAULT_ENV_$(SCENARIO)) MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(REPORT)
+test/faults: IS_ORDINARY = $(filter default-10s,$(SCENARIO)-$(DURATION))
+test/faults: FAULT_FLAGS = -timeout $(if $(IS_ORDINARY),20m,8h) $(TESTFLAGS)
+test/faults: ## inject server, network and process faults, and check that nothing is lost; see SCENARIO and DURATION
+	@$(if $(FAULT_TESTS_$(SCENARIO)),,$(error SCENARIO must be kills, sharded, flow or limits))
 	@echo "mongostore: building the fault suite"
-	@$(TOOLS) && rm -f $(FAULTS)
-	@$(FAULT_ENV) $(DEFER_ELECTIONS) $(TEST) faults $(FAULT_TIMEOUT) -parallel $(if $(filter 10s,$(DURATION)),4,2) $(TESTFLAGS) ./tests/faults
-	@$(FAULT_ENV) $(call run_elections,faults,$(FAULT_TIMEOUT) $(TESTFLAGS))
-
-.PHONY: test/faults/sharded
-test/faults/sharded: REPORT = $(CURDIR)/.bin/faults-sharded-$(or $(MONGOSTORE_TEST_VERSION),default).jsonl
-test/faults/sharded: ## move chunks, kill shards and routers and shard a live store for DURATION each, and check that nothing is lost
-	@echo "mongostore: building the fault suite"
-	@rm -f $(REPORT)
-	@MONGOSTORE_TEST_SHARDED_FAULTS=1 MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(REPORT) $(TEST) faults-sharded -timeout 8h -run '^TestShardedCluster$$' $(TESTFLAGS) ./tests/faults
-
-.PHONY: test/faults/flow
-test/faults/flow: REPORT = $(CURDIR)/.bin/faults-flow-$(TOPOLOGY).jsonl
-test/faults/flow: ## execute RUNS workflows while killing workers and the server, and check that no step has two results
-	@mkdir -p .bin && rm -f $(REPORT)
-	@MONGOSTORE_TEST_FLOW_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestFlowSurvivesKills$$' $(TESTFLAGS) ./tests/faults
-
-.PHONY: test/faults/limits
-test/faults/limits: REPORT = $(CURDIR)/.bin/faults-limits-$(TOPOLOGY).jsonl
-test/faults/limits: ## execute RUNS workflows with tickets while killing workers and the primary, and check that no quota is exceeded
-	@mkdir -p .bin && rm -f $(REPORT)
-	@MONGOSTORE_TEST_LIMITS_RUNS=$(RUNS) MONGOSTORE_TEST_FLOW_TOPOLOGY=$(TOPOLOGY) MONGOSTORE_TEST_REPORT=$(REPORT) $(GO) test -count 1 -v -timeout 8h -run '^TestLimitsSurviveKills$$' $(TESTFLAGS) ./tests/faults
+	@$(TOOLS) && rm -f $(REPORT)
+	@$(FAULT_ENV) $(DEFER_ELECTIONS) $(TEST) faults -parallel $(if $(IS_ORDINARY),4,2) $(FAULT_FLAGS) $(FAULT_TESTS_$(SCENARIO))
+	@$(FAULT_ENV) $(call run_elections,faults,$(FAULT_FLAGS))
 
 .PHONY: test/hosts
 test/hosts: REPORT = $(if $(filter long,$(HOSTS)),$(CURDIR)/.bin/faults-hosts.jsonl)
@@ -326,12 +314,6 @@ test/hosts: ## run sagas with default settings on seven hosts under partitions a
 test/hosts/bugs: ## check that test/hosts detects write concern 1 and random idempotency keys
 	@MONGOSTORE_TEST_HOSTS=default $(TEST) hosts-bugs -timeout 30m -run '^TestHostsScenarioDetectsBugs$$' $(TESTFLAGS) ./tests/faults
 
-.PHONY: test/kills
-test/kills: ## run the tests that kill relay and bus processes, and record their results
-	@mkdir -p .bin
-	@MONGOSTORE_TEST_TOPOLOGY=replicaset MONGOSTORE_TEST_REPORT=$(FAULTS) $(GO) test -count 1 -timeout 30m \
-		-run 'TestContract/ReplicaSet$$/RelayProcesses/LoseNothingWhenKilled|TestBusProcessesThatAreKilled' ./tests/store ./outbox
-
 .PHONY: test/mutants
 test/mutants: REPORT = $(CURDIR)/.bin/faults-mutants.jsonl
 test/mutants: ## inject bugs one at a time, and check that a test detects each
@@ -339,8 +321,12 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 	@MONGOSTORE_TEST_REPORT=$(REPORT) $(WITHMONGO) -memory -- $(GO) test -tags mutants -count 1 -v -timeout 60m -run '^TestMutants$$' $(TESTFLAGS) ./tests/faults
 
 .PHONY: reliability
-reliability: ## regenerate the figures in docs/fault-tests.md, docs/reliability.md and the README for which the targets above left results
-	@$(GO) run ./scripts/faultreport $(wildcard $(FAULTS) .bin/faults-*.jsonl)
+reliability: ## run all recorded fault tests, and regenerate their figures in the manual and the README; needs what test/hosts needs
+	@rm -f .bin/faults-*.jsonl
+	@for scenario in default kills sharded flow limits; do $(MAKE) --no-print-directory test/faults SCENARIO=$$scenario || exit; done
+	@MONGOSTORE_TEST_VERSION=8.0.23 MONGOSTORE_TEST_SERVER=conda $(MAKE) --no-print-directory test/faults SCENARIO=sharded
+	@$(MAKE) --no-print-directory test/mutants test/hosts HOSTS=long
+	@$(GO) run ./scripts/faultreport .bin/faults-*.jsonl
 
 ## Benchmarks
 

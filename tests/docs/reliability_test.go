@@ -28,7 +28,7 @@ func TestPublishedCountOfInjectedBugsMatchesTheCode(t *testing.T) {
 	t.Parallel()
 	rules := mutation.Rules()
 	want := fmt.Sprintf("The tests caught %d of %d injected bugs.\n", len(rules), len(rules))
-	require.Equal(t, want, generatedBlock(t, read(t, "docs/reliability.md"), "mutants"), "run make test/mutants reliability")
+	require.Equal(t, want, generatedBlock(t, read(t, "docs/reliability.md"), "mutants"), "run make test/mutants, and then scripts/faultreport")
 }
 
 func TestWorkflowHeadlineMatchesResults(t *testing.T) {

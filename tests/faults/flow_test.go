@@ -22,7 +22,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// make test/faults/flow sets these. The test then runs on one topology, kills its server five times and is recorded.
+// make test/faults SCENARIO=flow sets these. The test then runs on one topology, kills its server five times and is recorded.
 const (
 	envFlowRuns     = "MONGOSTORE_TEST_FLOW_RUNS"
 	envFlowTopology = "MONGOSTORE_TEST_FLOW_TOPOLOGY"

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	envLimitsRuns    = "MONGOSTORE_TEST_LIMITS_RUNS"    // make test/faults/limits sets it and envFlowTopology; the test is then recorded
+	envLimitsRuns    = "MONGOSTORE_TEST_LIMITS_RUNS"    // SCENARIO=limits sets it and envFlowTopology; the test is then recorded
 	envLimitsProxies = "MONGOSTORE_TEST_LIMITS_PROXIES" // a proxyDialer as JSON; if set, a worker serves TestLimitsSurviveKills
 
 	limitedWorkflow = "job"

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// The tests with a server are in tests/commands. These need more executions than a quick test can store.
+// The tests with a server are in tests/costs. These need more executions than a quick test can store.
 
 const pageSize = 500
 

@@ -1,4 +1,4 @@
-package batching
+package costs_test
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package latency_test
+package costs_test
 
 import (
 	"context"
@@ -31,7 +31,7 @@ func newService(t *testing.T) *service {
 	client, database := server.Database(t)
 	newEngine := func(client *mongo.Client) *flow.Engine {
 		limits := map[string]flow.Limit{ticket.Limit: {Total: flow.Quota{Concurrency: 100}}}
-		engine, err := flow.New(newStore(t, client, mongostore.Config{Database: database}), flow.Options{Limits: limits})
+		engine, err := flow.New(newDefaultStore(t, client, mongostore.Config{Database: database}), flow.Options{Limits: limits})
 		require.NoError(t, err)
 		return engine
 	}

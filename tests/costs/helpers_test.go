@@ -1,4 +1,4 @@
-package commands_test
+package costs_test
 
 import (
 	"errors"

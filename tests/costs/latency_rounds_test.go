@@ -1,6 +1,4 @@
-// Package latency_test counts the durable writes for which each path waits, one after the other. It checks the table in
-// docs/reference.md#writes-in-a-row.
-package latency_test
+package costs_test
 
 import (
 	"sync"
@@ -14,8 +12,6 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/internal/testenv/proxy"
 )
-
-func TestMain(m *testing.M) { mongotest.Main(m) }
 
 // rounds imitates a replica set whose majority is far away. Its proxy holds the replies to majority writes, and releases them
 // together at the end of a round. A write that waits for another thus belongs to a later round, and concurrent writes share one.

@@ -1,4 +1,4 @@
-package latency_test
+package costs_test
 
 import (
 	"os"

@@ -1,4 +1,4 @@
-package latency_test
+package costs_test
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-func newStore(t *testing.T, client *mongo.Client, cfg mongostore.Config) *mongostore.Store {
+func newDefaultStore(t *testing.T, client *mongo.Client, cfg mongostore.Config) *mongostore.Store {
 	store, err := mongostore.New(client, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, store.Close(context.WithoutCancel(t.Context()))) })
@@ -29,9 +29,9 @@ func TestWritesUntilARelayCallsItsHandler(t *testing.T) {
 			server := mongotest.ReplicaSet(t)
 			client, database := server.Database(t)
 			cfg := mongostore.Config{Database: database, SeqBlock: seqBlock, RelayKinds: mongostore.KindOutbox}
-			require.NoError(t, newStore(t, client, cfg).Setup(t.Context()))
+			require.NoError(t, newDefaultStore(t, client, cfg).Setup(t.Context()))
 			r := newRounds(t, server)
-			stores := []*mongostore.Store{newStore(t, r.connect(t), cfg), newStore(t, r.connect(t), cfg)}
+			stores := []*mongostore.Store{newDefaultStore(t, r.connect(t), cfg), newDefaultStore(t, r.connect(t), cfg)}
 			handledAt := make(chan int, 1)
 			relay, err := stores[workerProcess].NewRelay(mongostore.Handlers{
 				Outbox: func(context.Context, mongostore.OutboxEntry) error { handledAt <- r.now(); return nil },

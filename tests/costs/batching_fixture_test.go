@@ -1,5 +1,4 @@
-// Package batching tests calls that share one command. A proxy holds back one call, so that the others queue behind it.
-package batching
+package costs_test
 
 import (
 	"context"
@@ -15,8 +14,6 @@ import (
 	"github.com/execstore/mongostore/internal/base/batch"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
-
-func TestMain(m *testing.M) { mongotest.Main(m) }
 
 type plainExecution struct{ mongostore.Header }
 
