@@ -43,13 +43,13 @@ type Changes struct {
 	// letters. If an entry's Token belongs to a lease that was lost, the commit fails with ErrLeaseLost. So a handler that
 	// acks its entry in its commit applies that commit once.
 	//
-	// An ack removes a timer only if the timer is still set for its FireAt; see docs/store-reference.md#acks. To cancel
+	// An ack removes a timer only if the timer is still set for its FireAt; see docs/store/commits.md#acks. To cancel
 	// the retry of a failed event from a timer's handler, see PassedEntries.
 	Acks []Entry
 	// ReplaceSnapshot overwrites the stored snapshot, and the labels if the execution implements Labeled. By default a
 	// commit keeps stored JSON fields that the Go type lacks, and their labels, because a newer release of your program
 	// may have written them. Set ReplaceSnapshot to erase them, for example after removing a struct field. It has no
-	// effect on a new execution or with a custom Config.Codec. See docs/snapshots.md.
+	// effect on a new execution or with a custom Config.Codec. See docs/store/snapshots.md.
 	ReplaceSnapshot bool
 
 	secondEventID string // see flowSupport.AddSecondEventID
@@ -71,7 +71,7 @@ type Spawn struct {
 	// RootPath is the path of the workflow node at which the child starts; may be empty.
 	RootPath string
 	// Input is any value that encodes as a BSON document; nil means an empty document. A value that would lose data is
-	// rejected with ErrInvalid. See docs/store-reference.md#bson-values.
+	// rejected with ErrInvalid. See docs/store/commits.md#bson-values.
 	Input any
 }
 
@@ -80,7 +80,7 @@ type TimerOp struct {
 	// Path identifies the timer within the execution. It is any text without NUL.
 	Path string
 	// FireAt is the timer's due time, in the years 1 to 9999. It must not be zero unless Cancel is set. It is stored to
-	// the microsecond, except for distant dates; see docs/limits.md#clocks.
+	// the microsecond, except for distant dates; see docs/workers.md#clocks.
 	FireAt time.Time
 	// Cancel removes the timer. Cancelling a timer that is not armed is not an error.
 	Cancel bool

@@ -55,7 +55,7 @@ const (
 // executions are due but none could be claimed in time, as when open transactions have locked them all. While a shard
 // is unavailable, Claim leases executions on the other shards, and fails once they have none due.
 //
-// See docs/relay.md#delivering-without-a-relay.
+// See docs/store/relay.md#delivering-without-a-relay.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Lease, error) {
 	if opts.Limit < 0 {
 		return nil, invalidFieldError("ClaimOptions.Limit", "must not be negative")

@@ -37,7 +37,7 @@ import (
 //   - ErrLeaseLost if the Token of an acked entry no longer holds the lease.
 //   - ErrDamaged if the document or a counter has a field of the wrong type.
 //
-// See docs/store-reference.md#commits.
+// See docs/store/commits.md#commits.
 func (s *Store) Commit(ctx context.Context, exe Execution, ch Changes) (CommitResult, error) {
 	c, err := s.encodeCommit(ctx, exe, &ch)
 	if err != nil {

@@ -49,7 +49,7 @@ type Config struct {
 	// logged; metadata never makes a commit fail. Module otelmongostore uses Carry for OpenTelemetry.
 	Carry func(ctx context.Context) map[string]string
 	// OnDamaged is called for each unreadable document that a listing, a query for pending entries, a claim or Store.Adopt
-	// finds. It must not block. It may be nil. See docs/store-reference.md#damaged-documents.
+	// finds. It must not block. It may be nil. See docs/store/commits.md#damaged-documents.
 	OnDamaged func(*DamagedError)
 	// FinishedStatuses are the statuses that mark an execution as finished, so that Purge may delete it. Nil means DONE,
 	// CANCELLED and FAILED; an empty non-nil slice means none. To change the list, see
@@ -61,7 +61,7 @@ type Config struct {
 	// SeqBlock is how many sequence numbers for events and spawns the store reserves at once, from 0 to 1,000,000.
 	// Reserving several saves a round trip on most commits that need numbers. With 0 or 1, numbers increase across all
 	// executions, not only within each. Stop all processes before you raise SeqBlock above 1. On a sharded cluster, set it
-	// to 1000; see docs/scaling.md#set-seqblock.
+	// to 1000; see docs/sharding.md#set-seqblock.
 	SeqBlock int
 	// WarnBytes is the encoded size of one commit above which a warning is logged. 0 means 4 MiB; a negative
 	// value disables the warning. Inspect reports the size of a whole document.
@@ -78,7 +78,7 @@ type Config struct {
 	ClaimByDefinition bool
 	// OpTimeout limits each server command if ctx has no deadline, except the index builds of Setup. A command that the
 	// library retries, such as one of Load or Commit, gets OpTimeout even if ctx has a later deadline, and is retried
-	// until that deadline. 0 means 10 s. It must not be negative. See docs/reference.md#timeouts-of-commands.
+	// until that deadline. 0 means 10 s. It must not be negative. See docs/settings.md#timeouts-of-commands.
 	OpTimeout time.Duration
 	// OutcomeTimeout is the minimum time for which Commit tries to learn whether a write with a lost reply was applied, even
 	// if ctx has ended. In a relay handler, the wait also ends when the relay is stopping and its

@@ -38,7 +38,7 @@ type DeadLetter struct {
 // normally returns a [Permanent] error instead of calling Bury.
 //
 // Bury does not end a lease, so a relay that has already claimed the entry may still deliver it. A successful delivery
-// removes the dead letter, unless the lease holder itself called Bury. See docs/relay.md#dead-letters. If you hold the
+// removes the dead letter, unless the lease holder itself called Bury. See docs/store/relay.md#dead-letters. If you hold the
 // lease from Claim, remove the entry from the Lease before you call [Store.Complete].
 //
 // Returns ErrLeaseLost, and changes nothing, if the entry has a Token that no longer holds the lease. Returns

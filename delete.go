@@ -25,7 +25,7 @@ import (
 // Returns ErrInvalid if id is invalid or version is negative.
 // Returns ErrUnknownOutcome if the reply was lost and the outcome could not be determined in time.
 //
-// Before you reuse the ID of a deleted execution, see docs/store-reference.md#deleting.
+// Before you reuse the ID of a deleted execution, see docs/store/commits.md#deleting.
 func (s *Store) Delete(ctx context.Context, id string, version int64) error {
 	if err := validateRequiredText("id", id); err != nil {
 		return err
@@ -187,7 +187,7 @@ const (
 // child, whose result its parent may still read, until that parent is deleted or has finished and has none of these.
 //
 // Purge also deletes the event IDs of deleted executions, and old steps that AppendTrace stored for an execution that
-// was never committed. See docs/store-reference.md#purging.
+// was never committed. See docs/store/commits.md#purging.
 //
 // Returns ErrInvalid if opts is invalid, Config.Clock returns a time outside the years 1 to 9999, or ctx has an open
 // transaction.

@@ -35,7 +35,7 @@
 //
 // Most callers want [Store.Update], which loads, runs your function and commits, and starts over if another writer
 // committed first. [Store.Load] and [Store.Commit] are its two halves. On a replica set, all three can join your
-// transaction; see docs/store-reference.md#transactions.
+// transaction; see docs/store/commits.md#transactions.
 //
 // [Store.List] finds executions, [Store.Inspect] returns a whole document, and [Store.Purge] deletes finished
 // executions.
@@ -54,6 +54,6 @@
 //
 // # Manual
 //
-// docs/guide.md is the tutorial. docs/store-reference.md and docs/limits.md have the rare cases and the limits.
-// docs/relay.md covers delivery, with or without a relay, and docs/relay.md#timing its timing.
+// docs/store.md is the tutorial. docs/store/commits.md and docs/maximum-sizes.md have the rare cases and the limits.
+// docs/store/relay.md covers delivery, with or without a relay, and docs/workers.md#timing its timing.
 package mongostore

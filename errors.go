@@ -23,7 +23,7 @@ var (
 	ErrExists = errors.New("mongostore: exists")
 	// ErrUnknownOutcome is returned when the store could not determine whether a write was applied. Call Commit again with
 	// the same value and changes, or Update with the same EventID: the change is applied at most once. For other calls,
-	// see docs/reference.md#unknown-outcomes. The error may also match its cause, such as ErrNotFound, so check for
+	// see docs/errors.md#unknown-outcomes. The error may also match its cause, such as ErrNotFound, so check for
 	// ErrUnknownOutcome first.
 	ErrUnknownOutcome = errors.New("mongostore: unknown outcome")
 	// ErrTooLarge is returned when a document would exceed the server's limit of 16 MiB. Nothing was written.

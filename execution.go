@@ -181,7 +181,7 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL. Otherwise
 // Commit returns ErrInvalid.
 //
-// See docs/reference.md#labels, and docs/snapshots.md#labels for the labels that a commit keeps during a rolling
+// See docs/store/commits.md#labels, and docs/store/snapshots.md#labels for the labels that a commit keeps during a rolling
 // deploy.
 type Labeled interface {
 	Execution

@@ -215,7 +215,7 @@ type StuckPage struct {
 //
 // Returns ErrInvalid if Limit is negative or the cursor did not come from Stuck.
 //
-// See docs/store-reference.md#stuck-executions.
+// See docs/store/commits.md#stuck-executions.
 func (s *Store) Stuck(ctx context.Context, opts StuckOptions) (*StuckPage, error) {
 	return s.readStuckPage(ctx, opts, nil)
 }

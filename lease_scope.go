@@ -258,7 +258,7 @@ func (sc *leaseScope) copyLeaseWithCommittedEvents(wakeups int) (next *Lease, ca
 // reached the receiver even though they failed, for example with a timeout. The commit fails with ErrLeaseLost if the
 // timer's lease was lost, because another relay may then have delivered the entry.
 //
-// See docs/relay.md#letting-timers-pass-a-backoff.
+// See docs/store/relay.md#letting-timers-pass-a-backoff.
 func PassedEntries(ctx context.Context) []Entry {
 	if sc, _ := ctx.Value(leaseScopeKey{}).(*leaseScope); sc != nil && sc.lease.entriesInBackoffBypassedByTimer != nil {
 		return sc.lease.entriesInBackoffBypassedByTimer.entries()

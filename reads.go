@@ -24,7 +24,7 @@ import (
 // can keep JSON fields that its Go type lacks.
 //
 // Load sees every commit that was acknowledged before it began, except during a failover. It may then return an
-// outdated version, and committing that value fails with a conflict. See docs/store-reference.md#loads.
+// outdated version, and committing that value fails with a conflict. See docs/store/commits.md#loads.
 //
 // Returns ErrNotFound, leaving exe unchanged, if the execution does not exist.
 // Returns ErrDamaged if the document cannot be read.

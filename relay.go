@@ -42,7 +42,7 @@ import (
 // RelayConfig.HandlerTimeout, but not if the relay is stopping or may have lost its lease. For a lost lease,
 // context.Cause is [ErrLeaseLost].
 //
-// See docs/relay.md#handlers.
+// See docs/store/relay.md#handlers.
 type Handlers struct {
 	// Outbox delivers an event. The relay does not route events: the handler decodes the event with e.Decode, and updates
 	// the execution e.TargetID or calls another service.
@@ -57,16 +57,16 @@ type Handlers struct {
 // RelayConfig configures a [Relay]. The zero value of a field selects its default. Negative values are invalid unless
 // the field says otherwise.
 //
-// Most programs set only Workers and StopTimeout. See docs/relay.md for tuning.
+// Most programs set only Workers and StopTimeout. See docs/store/relay.md for tuning.
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
 	// Batch is the maximum number of executions that the relay claims at once, up to 10,000. By default it adapts to the
-	// load, up to 200. See docs/relay.md#leases.
+	// load, up to 200. See docs/workers.md#leases.
 	Batch int
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. For an event, the
 	// sender's ID decides, not the target's. The list may have at most 100 IDs, and requires Config.ClaimByDefinition. See
-	// docs/relay.md#relays-per-definition.
+	// docs/store/relay.md#relays-per-definition.
 	Definitions []string
 	// IDRange limits the relay to the executions in a range of IDs. The default is all. If Store.Shard has put the
 	// range on one shard, the relay polls only that shard. The ranges of all relays must cover every ID: nothing
@@ -78,7 +78,7 @@ type RelayConfig struct {
 	// are retried forever.
 	//
 	// An attempt counts if the process crashed during it, but not if it had not started or a graceful stop interrupted it.
-	// A positive value counts crashes exactly, which costs one write per attempt. See docs/relay.md#crashes.
+	// A positive value counts crashes exactly, which costs one write per attempt. See docs/workers.md#crashes.
 	MaxAttempts int
 	// GiveUpAfter is how long a failing entry is retried, counted from its handler's first error. It lets
 	// entries survive a long outage of their receiver. An entry is dead-lettered once this time has passed
@@ -89,10 +89,10 @@ type RelayConfig struct {
 	GiveUpAfter time.Duration
 	// LeaseFor is how long a lease lasts, and thus about how long the work of a crashed process waits. Handlers may run
 	// longer, because the relay renews its leases. The clocks of two processes may differ by up to LeaseFor/4. The default
-	// is 30 s; the valid range is 100 ms to one year. See docs/relay.md#slow-handlers.
+	// is 30 s; the valid range is 100 ms to one year. See docs/workers.md#slow-handlers.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can receive
-	// notifications of new work from other processes, and 1 s otherwise. See docs/relay.md#notifications.
+	// notifications of new work from other processes, and 1 s otherwise. See docs/workers.md#notifications.
 	PollEvery time.Duration
 	// StopTimeout is how long handlers may keep running after Run's ctx is done. The default is 10 s.
 	StopTimeout time.Duration
@@ -109,7 +109,7 @@ type RelayConfig struct {
 	Backoff func(attempt int) time.Duration
 	// TimersPassBackoff lets due timers pass (overtake) an event or spawn that is waiting for a retry, so that timeouts
 	// fire while a receiver is down. By default, timers wait until that entry is delivered or dead-lettered. Set this
-	// field on every relay that serves the execution. See PassedEntries and docs/relay.md#letting-timers-pass-a-backoff.
+	// field on every relay that serves the execution. See PassedEntries and docs/store/relay.md#letting-timers-pass-a-backoff.
 	TimersPassBackoff bool
 	// Observe, if not nil, is called for each RelayEvent. It is called concurrently and must not block.
 	Observe func(RelayEvent)
@@ -152,7 +152,7 @@ type RelayEvent struct {
 // delivers its spawns, then its events, then its due timers, one at a time. Spawns and events each arrive in commit
 // order, although a duplicate can arrive later. If the process dies, the lease expires and another relay takes over.
 //
-// Across executions, the order is only approximate; see docs/relay.md#timing.
+// Across executions, the order is only approximate; see docs/workers.md#timing.
 type Relay struct {
 	store                      *Store
 	handlers                   Handlers

@@ -309,8 +309,8 @@ func (o ShardOptions) validate() error {
 // until the cluster's balancer moves them. With opts.SplitAt, Shard itself moves the ranges and waits for them.
 // Config.OpTimeout does not limit index builds and migrations; a deadline of ctx or the client's Timeout does.
 //
-// Shard needs more privileges than Setup; see docs/reference.md#privileges. A sharded store should set Config.SeqBlock.
-// See docs/scaling.md, which also describes the effects of a shard's outage.
+// Shard needs more privileges than Setup; see docs/privileges.md#privileges. A sharded store should set Config.SeqBlock.
+// See docs/sharding.md, which also describes the effects of a shard's outage.
 //
 // Returns ErrInvalid, and changes nothing, if opts is invalid, ctx has an open transaction, the server is not a router
 // (mongos), the collection is already sharded by another key than opts asks for, or it has a unique index that does not

@@ -23,7 +23,7 @@ import (
 //
 // The default JSON codec rejects a value that would lose data; see docs/values.md. With it, a commit also keeps stored
 // fields that your Go type lacks, so that an old release of your program does not erase the fields of a new one; see
-// docs/snapshots.md. With any other Codec, a commit stores exactly the codec's output.
+// docs/store/snapshots.md. With any other Codec, a commit stores exactly the codec's output.
 type Codec interface {
 	Marshal(v any) ([]byte, error)
 	Unmarshal(data []byte, v any) error

@@ -27,7 +27,7 @@ import (
 
 // Store keeps executions in one collection, one document per execution. Create one with New or Connect, and call Setup
 // at startup. A Store is safe for concurrent use, and concurrent calls can share one server command; see
-// docs/store-reference.md#shared-commands.
+// docs/servers.md#shared-commands.
 //
 // A Store runs no goroutines between calls, except to notify other processes of a commit, to finish a shared command
 // whose callers have returned, to look for dead connections after a timeout, or for a second after a wait for a run of
@@ -237,7 +237,7 @@ func rejectTransaction(ctx context.Context) (context.Context, error) {
 // Config.Database, even if uri names another. The client's heartbeat interval is 1 s, unless uri sets heartbeatFrequencyMS.
 //
 // Connect pings the server until it answers or ctx ends (30 s without a deadline), so a process may start at the same
-// time as its server. A rejected login is tried only three times. See docs/store-reference.md#connecting.
+// time as its server. A rejected login is tried only three times. See docs/servers.md#connecting.
 //
 // Returns ErrInvalid if uri or cfg is invalid, and otherwise the last ping error.
 func Connect(ctx context.Context, uri string, cfg Config) (*Store, error) {

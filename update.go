@@ -38,7 +38,7 @@ type UpdateOptions struct {
 // Returns ErrInvalid if fn is nil or changes the ID or Version.
 // Returns ErrUnknownOutcome if Update could not learn whether its commit was applied. Call it again with the same
 // EventID. Without an EventID, a second call may apply the change twice.
-// Other errors are as for Load and Commit. See docs/store-reference.md#updates.
+// Other errors are as for Load and Commit. See docs/store/commits.md#updates.
 func (s *Store) Update(ctx context.Context, id string, exe Execution, opts UpdateOptions, fn func(ch *Changes) error) (CommitResult, error) {
 	if fn == nil {
 		return CommitResult{}, invalidFieldError("fn", "must not be nil")

@@ -190,7 +190,7 @@ type Child[Out any] struct{ child childRef }
 // child that a branch starts after ErrCancelled can compensate, because only the end of this run cancels it. To cancel a single
 // child, call Engine.Cancel in a step. To start an independent run, call Workflow.Start in a step.
 //
-// A run does not undo the actions of a child that is DONE. See docs/flow-reference.md#undoing-a-child.
+// A run does not undo the actions of a child that is DONE. See docs/flow/sagas.md#undoing-a-child.
 //
 // Returns a *StepError if id belongs to a run that this call did not start. The only other error is ErrCancelled.
 func StartChild[In, Out any](c *Context, w *Workflow[In, Out], id string, in In, opts ...StartOptions) (*Child[Out], error) {

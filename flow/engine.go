@@ -45,7 +45,7 @@ type Options struct {
 	Retention time.Duration
 	// KeepPeriods is how many of the periods that ContinueAsNew ends each run keeps for DescribePeriod, from 0 to 100. With the default of 0,
 	// their checkpoints are deleted. Set it in every engine that executes runs, because each ContinueAsNew applies its engine's value. A run
-	// always keeps the periods that a rerun, redo or rewind ends, up to 100 periods in all. See docs/flow-reference.md#periods.
+	// always keeps the periods that a rerun, redo or rewind ends, up to 100 periods in all. See docs/flow/lifecycle.md#periods.
 	KeepPeriods int
 	// LeaseFor, PollEvery and StopTimeout are as in mongostore.RelayConfig. After a crash, a run continues within
 	// LeaseFor, by default 30 s.

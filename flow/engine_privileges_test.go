@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/mongostoretest"
 )
 
-// The role is the one that docs/reference.md#privileges gives for an application. It cannot create indexes.
+// The role is the one that docs/privileges.md#privileges gives for an application. It cannot create indexes.
 func TestEngineWorksWithApplicationRole(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")
@@ -58,7 +58,7 @@ func TestEngineWorksWithApplicationRole(t *testing.T) {
 	require.Zero(t, left)
 }
 
-// The engines have the role of docs/reference.md#privileges on a replica set. The root user only calls Setup.
+// The engines have the role of docs/privileges.md#privileges on a replica set. The root user only calls Setup.
 func TestDocumentedRole(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")

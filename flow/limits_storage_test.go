@@ -651,7 +651,7 @@ func TestSplitLimitExaminesOnlyTheRecordsThatItNeeds(t *testing.T) {
 	})
 }
 
-// The root user only calls Setup. The engines have the role of docs/reference.md#privileges, and must log no warning.
+// The root user only calls Setup. The engines have the role of docs/privileges.md#privileges, and must log no warning.
 func TestLimitPrivileges(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")

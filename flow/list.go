@@ -59,7 +59,7 @@ const (
 //
 // The cost of a page does not grow with the number of runs. To ensure that, List stops after it has examined 2,000 runs. If you combine a
 // label with Workflow, Statuses or another label, a page can therefore be short or even empty although more runs match. Only an empty
-// Page.Next marks the end. See docs/flow-reference.md#listing-runs.
+// Page.Next marks the end. See docs/flow/runs.md#listing-runs.
 //
 // Returns ErrInvalid if opts is invalid, or if the cursor belongs to another Workflow, Statuses or Labels.
 // Returns an error that names Setup if the queue has runs, but its indexes are missing or still being built.

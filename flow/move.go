@@ -15,7 +15,7 @@ import (
 //
 // Lists, Describe and statistics then show the run under w. Its ID belongs to both workflows, so Handle, SignalWithStart and
 // StartOptions.Rerun work through either, and a parent gets the result of w. Only the workflow that has started the run can repeat its
-// Start, and a run that starts over for an unread signal does so in that workflow. See docs/flow/moving.md.
+// Start, and a run that starts over for an unread signal does so in that workflow. See docs/flow/deploys.md#moving-an-endless-run.
 func (w *Workflow[In, Out]) ContinueAsNew(in In) (Out, error) {
 	target := &moveTarget{resultType: reflect.TypeFor[Out](), encodeInput: encodeInput[In]}
 	if w != nil {

@@ -22,7 +22,7 @@ type Pause struct {
 
 // PauseWorkflow stops all runs of a workflow until ResumeWorkflow, also those that are started later. Within about a second, no engine
 // begins a further step, undo or child of those runs. Running steps finish, and no attempt is used. Start and Signal still succeed, and
-// deadlines still pass. The pause is independent of the pause of one run. See docs/flow-reference.md#pausing-a-workflow.
+// deadlines still pass. The pause is independent of the pause of one run. See docs/flow/lifecycle.md#pausing-a-workflow.
 //
 // The reason is shown to operators, and may be empty. If the workflow is paused already, PauseWorkflow changes nothing and reports false.
 //

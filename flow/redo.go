@@ -21,7 +21,7 @@ import (
 //
 // Redo needs no registered workflow and no pause, and a paused run stays paused. It takes effect with one commit. After a database error,
 // repeat the call. If the first call was applied and the run has failed again since, that redoes the run once more. See
-// docs/flow-reference.md#redo.
+// docs/flow/redo-and-rewind.md#redo.
 //
 // Returns ErrConflict, with the remedy, if the run has not failed, is a child, belongs to a schedule, or has changed during the call. It
 // also does so if the run would begin again, and one of these applies:

@@ -138,7 +138,7 @@ func (p *repair) noteIf(applies bool, note string) {
 // failure.
 //
 // The run must be paused as for Rewind, and stays paused. A dead-lettered run also needs Engine.Resume. After a database error, repeat the
-// call, which is idempotent. See docs/repair.md#resolving-a-step.
+// call, which is idempotent. See docs/flow/redo-and-rewind.md#resolving-a-step.
 //
 // Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrConflict if the run is not paused, is
 // leased or is a finished child, or if the step has another outcome. Returns ErrInvalid if an argument is invalid or ctx has an open

@@ -21,7 +21,7 @@ import (
 // If the function returns or fails while the signal is unread, the run starts over with its original input and options, and receives that
 // signal and all later ones. Earlier unread signals from Engine.Signal are then dropped with a warning. Signals that the run has read are
 // not delivered again, so let the steps that handle them retry. A run does not start over if that could repeat forever, or for a signal
-// that was sent before Engine.Cancel or Engine.Terminate. See docs/flow-reference.md#starting-over.
+// that was sent before Engine.Cancel or Engine.Terminate. See docs/flow/signals.md#starting-over.
 //
 // Returns ErrTooManySignals if the run has too many unread signals, and ErrExists if another workflow of the queue has a run with this ID.
 // Returns ErrInvalid if an argument is invalid or id belongs to a child, together with ErrTooLarge as for Start and Signal.

@@ -39,7 +39,7 @@ func (r *run) failedCalls() []stepOrChildRef {
 // returned an error of its own, Resume retries each failed step or child that was the last call of its branch.
 //
 // A run must not rely on work that it has undone. So it must have undone no action, and cancelled no child. After an error of its own, no
-// other call may have failed, timed out or been cancelled. The same applies to each failed child. See docs/flow-reference.md#resume.
+// other call may have failed, timed out or been cancelled. The same applies to each failed child. See docs/flow/redo-and-rewind.md#resume.
 //
 // Returns ErrFinished if the run has finished and cannot be reopened; Redo can begin a FAILED run again. Returns ErrNotFound if the run
 // does not exist, and ErrInvalid if id is invalid or ctx has an open transaction.

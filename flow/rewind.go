@@ -25,7 +25,7 @@ import (
 // deadlines.
 //
 // First pause the run through Engine.Store, even if it has finished. It stays paused, so that ResolveStep can follow. After a database
-// error, repeat the call. That is safe until from has a new checkpoint. See docs/repair.md.
+// error, repeat the call. That is safe until from has a new checkpoint. See docs/flow/redo-and-rewind.md.
 //
 // Returns ErrConflict, with the remedy, in these cases:
 //   - The run is not paused, is leased, is a finished child or has an unfinished descendant.

@@ -21,7 +21,7 @@ import (
 // The run is blocked if v cannot be encoded in 64 KiB, or if a branch of Parallel, ForEach or Map calls SetState.
 //
 // A state that is read after a reply of Answer is at least as new as that reply, except during a failover. See
-// docs/flow-reference.md#replies-and-state.
+// docs/flow/signals.md#replies-and-state.
 func (c *Context) SetState(v any) {
 	c.beginExclusiveUse()
 	defer c.endExclusiveUse()
@@ -70,7 +70,7 @@ func validateTarget(field string, v any) error {
 //
 // The reply does not wait for a step that follows, so Ask can return before that step has had its effect. If the run has a state, call
 // Context.SetState in fn or before that step. Otherwise the reply waits up to half a second for a newer state. See
-// docs/flow-reference.md#replies-and-state.
+// docs/flow/signals.md#replies-and-state.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func(In) Out) error {
@@ -91,7 +91,7 @@ func Answer[In, Out any](c *Context, name string, timeout time.Duration, fn func
 //
 // key is required, and deduplicates the request as in Signal. A repeated key gets the first reply whatever its payload, as long as the run
 // keeps that reply. The run may still apply a request after ctx has ended, so after ctx's error or a database error, repeat the call with
-// the same key. See docs/flow-reference.md#replies-and-state.
+// the same key. See docs/flow/signals.md#replies-and-state.
 //
 // These errors mean that the request was not applied, except as noted:
 //   - ErrInvalid if an argument is invalid, or ctx has an open transaction or belongs to a step. Also if the run cannot read payload; a

@@ -15,7 +15,7 @@ import (
 // for Engine.AcceptDifferences, after which Version returns current.
 //
 // A run that crashes in its first step has stored nothing, so it gets current, like a new run. Before you change the first step, or put a
-// call ahead of it, deploy Version(c, 0) with no other change. See docs/flow-reference.md#versions.
+// call ahead of it, deploy Version(c, 0) with no other change. See docs/flow/deploys.md#versions.
 func Version(c *Context, current int) int {
 	c.beginExclusiveUse()
 	isFirst := !c.hasMadeCall

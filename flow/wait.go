@@ -26,7 +26,7 @@ import (
 // T, or if one of its objects both has a member that T lacks, and lacks a field that is neither a pointer nor tagged omitempty or omitzero.
 // A signal with an unexpected name blocks the run if the wait would time out or be cancelled; see Context.ExpectSignals.
 //
-// For a signal from Workflow.SignalWithStart in a cancelled run, see docs/flow-reference.md#starting-over.
+// For a signal from Workflow.SignalWithStart in a cancelled run, see docs/flow/signals.md#starting-over.
 //
 // The only errors are ErrTimeout and ErrCancelled.
 func WaitForSignal[T any](c *Context, name string, timeout time.Duration) (T, error) {

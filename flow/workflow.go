@@ -167,7 +167,7 @@ func (r *run) applyOptions(o StartOptions) {
 // transaction in ctx. It stores the result of Config.Carry for StepInfo.Carried. opts takes at most one value.
 //
 // Start compares in with the decoded input with which the run began, and ignores a field that a deploy has added since. So do not put the
-// current time or a random value into in. See docs/flow-reference.md#repeating-start.
+// current time or a random value into in. See docs/flow/runs.md#repeating-start.
 //
 // Start silently misses a transaction of version 1 of the MongoDB driver; see docs/servers.md#version-1-of-the-driver.
 //
@@ -321,7 +321,7 @@ type Handle[Out any] struct {
 }
 
 // Result waits until the run has finished, and returns its result. It keeps waiting while the server is unavailable. See
-// docs/flow-reference.md#waiting-for-results.
+// docs/flow/runs.md#waiting-for-results.
 //
 // Result never returns the result of a run that was replaced before the call, unless the start of that run has returned the handle. For a
 // handle from Workflow.Handle, it therefore confirms a result of another engine with a linearizable read.

@@ -16,7 +16,7 @@ import (
 	"github.com/execstore/mongostore/tests/monitortest"
 )
 
-// The monitor has the role of docs/reference.md#privileges. The root user only sets the stores up.
+// The monitor has the role of docs/privileges.md#privileges. The root user only sets the stores up.
 func TestDocumentedRole(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "starts a server with authentication")

@@ -23,7 +23,7 @@ import (
 type BusConfig struct {
 	// LeaseFor is how long a worker's exclusive right to a delivery lasts without renewal, and thus how long a crashed process
 	// delays its deliveries. The bus renews its leases automatically. The default is 30 s; it must be between 100 ms and one
-	// year. See docs/outbox-reference.md#leases.
+	// year. See docs/outbox/handlers.md#leases.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration
@@ -101,7 +101,7 @@ func NewBus(store *Store, cfg BusConfig) (*Bus, error) {
 // logs a warning if indexes are missing. Only one Run or Drain may be active at a time.
 //
 // Before it delivers, Run records the handlers that it runs, so that all publishers address them; see
-// docs/outbox-reference.md#handlers.
+// docs/outbox/handlers.md#handlers.
 //
 // Once ctx is done, Run starts no more handlers and releases the claimed deliveries that have not started. Running handlers
 // get StopTimeout to finish; then Run cancels their contexts and waits for them. Unless a handler ignores its ctx, Run

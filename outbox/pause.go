@@ -30,7 +30,7 @@ type Pause struct {
 
 // PauseHandler pauses a handler in all processes, until ResumeHandler. Within about a second, no bus begins another call of it, and Claim
 // returns none of its deliveries. Calls in progress finish, and Publish still succeeds. The deliveries keep their order and attempts, and
-// the pause does not count towards SubscribeOptions.GiveUpAfter. See docs/outbox-reference.md#pausing-a-handler.
+// the pause does not count towards SubscribeOptions.GiveUpAfter. See docs/outbox/handlers.md#pausing-a-handler.
 //
 // It returns false if the handler is already paused, and then keeps the first time and reason.
 //

@@ -32,7 +32,7 @@ type PublishOptions struct {
 
 // Publish stores one event per payload in the transaction that ctx carries; see Store.Transaction. Each event goes to all
 // handlers of its type: those that are subscribed on this Bus, and those that any bus has recorded at least a second ago (see
-// docs/outbox-reference.md#handlers). Events with a key are delivered in argument order. If Publish fails, return its error
+// docs/outbox/handlers.md#handlers). Events with a key are delivered in argument order. If Publish fails, return its error
 // from the transaction's callback.
 //
 // Returns ErrOutsideTransaction, and writes nothing, if ctx has no open transaction. Returns ErrInvalid if a
@@ -83,7 +83,7 @@ func (b *Bus) subscribersOf(typ string) []string {
 // entry. The handler returns a Permanent error if the event is not valid JSON, or its type, key or payload differs from
 // that of a stored event with the same ID.
 //
-// See docs/outbox-reference.md#forwarding-events-from-executions.
+// See docs/outbox/publishing.md#forwarding-events-from-executions.
 func (b *Bus) Forward(typ func(mongostore.OutboxEntry) string) func(context.Context, mongostore.OutboxEntry) error {
 	return func(ctx context.Context, e mongostore.OutboxEntry) error {
 		if typ == nil {

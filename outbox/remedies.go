@@ -42,7 +42,7 @@ func (s *Store) retryBatchNow(ctx context.Context, refs []deliveryRef) (int, err
 //
 // The lease holder's Extend, Complete, Retry, Release and Bury return ErrLeaseLost, and a Bus cancels the handler's ctx at
 // its next renewal. The attempt counts as failed. The delivery is retried when the lease would have expired, so a handler
-// that respects its ctx does not overlap with the retry. See docs/outbox-reference.md#slow-handlers.
+// that respects its ctx does not overlap with the retry. See docs/outbox/handlers.md#slow-handlers.
 //
 // Returns ErrInvalid if an ID is empty, too long or not valid UTF-8, or if ctx has an open transaction.
 // Returns ErrUnknownOutcome if the reply was lost; call Interrupt again with the same IDs, which does not count

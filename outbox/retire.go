@@ -18,7 +18,7 @@ import (
 // have no other delivery, and ends any pause. It returns the number of deliveries deleted, which is 0 for an unknown handler. After an
 // error, call it again.
 //
-// See docs/outbox-reference.md#retiring-a-handler.
+// See docs/outbox/handlers.md#retiring-a-handler.
 //
 // Returns ErrConflict, and changes nothing, if a bus has recorded the handler in the last 2 minutes, or a worker holds an unexpired lease
 // on one of its deliveries. Returns ErrInvalid if handler is not a valid handler ID, or ctx has an open transaction.

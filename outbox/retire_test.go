@@ -129,7 +129,7 @@ var retireTests = tests{
 		require.Equal(t, "ctx", invalidField(err))
 	},
 
-	// The steps are those of docs/outbox-reference.md#renaming-a-handler.
+	// The steps are those of docs/outbox/handlers.md#renaming-a-handler.
 	"RenameNeitherLosesNorRepeatsAnEvent": func(t *testing.T, b *bundle) {
 		mongotest.SkipIfShort(t, "sends many commands")
 		var got recorder

@@ -11,13 +11,13 @@ import (
 // {key: "hashed"}. The deliveries of one Message.Key are therefore on one shard, and so are all deliveries without a key.
 //
 // The collections may hold data and be in use. Shard is idempotent and safe to call from many processes at once. After an
-// interruption, call it again to continue. It needs more privileges than Setup; see docs/reference.md#privileges.
+// interruption, call it again to continue. It needs more privileges than Setup; see docs/privileges.md#privileges.
 //
 // Returns ErrInvalid, and changes nothing, if ctx has an open transaction, the server is not a router (mongos), a
 // collection is already sharded by another key, or it has a unique index that does not start with the field of its shard
 // key. Also returns the errors of Setup.
 //
-// See docs/outbox-reference.md#sharded-clusters.
+// See docs/sharding.md#sharded-clusters.
 func (s *Store) Shard(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {

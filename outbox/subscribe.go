@@ -44,13 +44,13 @@ type Event[T Payload] struct {
 type SubscribeOptions struct {
 	// Transactional runs the handler in a transaction that also completes the delivery, so writes made with the handler's ctx
 	// commit exactly once. The handler itself may run more than once, so all its side effects must go through ctx. See
-	// docs/outbox-reference.md#transactional-handlers.
+	// docs/outbox/handlers.md#transactional-handlers.
 	//
 	// Writes through version 1 of the MongoDB driver silently miss the transaction; see docs/servers.md#version-1-of-the-driver.
 	Transactional bool
 	// MaxAttempts is the number of failed attempts after which a delivery is dead-lettered; see also GiveUpAfter. A process
 	// crash counts as a failure, but a graceful shutdown does not. The default is 10. If it is negative, only Permanent errors
-	// and damaged events are dead-lettered. See docs/outbox-reference.md#counting-attempts.
+	// and damaged events are dead-lettered. See docs/outbox/handlers.md#counting-attempts.
 	MaxAttempts int
 	// GiveUpAfter is the minimum time for which a failing delivery is retried, counted from the handler's first error. The
 	// delivery is dead-lettered once this time has passed and MaxAttempts is reached, or after MaxAttempts crashes in a row. A
@@ -67,7 +67,7 @@ type SubscribeOptions struct {
 	// it is negative. For a transactional handler, the default is 20 s, and a negative value is invalid.
 	Timeout time.Duration
 	// StuckAfter is how long a handler call may run before Stuck, Stats and the log report it as stuck. The call is not
-	// interrupted. The default is 5 minutes; a negative value disables the report. See docs/outbox-reference.md#slow-handlers.
+	// interrupted. The default is 5 minutes; a negative value disables the report. See docs/outbox/handlers.md#slow-handlers.
 	StuckAfter time.Duration
 }
 
@@ -94,7 +94,7 @@ type subscription struct {
 
 // Subscribe registers h under the handler ID id for events of T's type. Call it before Run. The handler gets every such
 // event that b publishes from then on, and those of all other buses once Run or Drain has recorded it; see
-// docs/outbox-reference.md#handlers. Each event is delivered to h at least once, and h's result decides the outcome:
+// docs/outbox/handlers.md#handlers. Each event is delivered to h at least once, and h's result decides the outcome:
 //
 //   - nil completes the delivery.
 //   - An error wrapped with mongostore.Permanent dead-letters it.

@@ -47,7 +47,7 @@ const (
 //   - ErrOutsideTransaction if ctx carries a session without an open transaction.
 //   - ErrInvalid if ctx carries a session of another client.
 //
-// See docs/outbox-reference.md#transactions.
+// See docs/outbox/publishing.md#transactions.
 func (s *Store) Transaction(ctx context.Context, fn func(ctx context.Context) error) error {
 	return s.joinOrTransact(ctx, txnRetries{store: s}, fn)
 }

@@ -7,7 +7,7 @@ body:
         **This report is public. Remove passwords, connection strings, tokens and your users' data from everything that you paste.**
 
         Report a vulnerability [privately](https://github.com/execstore/mongostore/security/policy) instead.
-        [Troubleshooting](https://github.com/execstore/mongostore/blob/main/docs/troubleshooting.md) explains the common errors.
+        [Troubleshooting](https://github.com/execstore/mongostore/blob/main/docs/runbook.md#troubleshooting) explains the common errors.
   - type: textarea
     id: problem
     attributes:

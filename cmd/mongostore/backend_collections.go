@@ -17,7 +17,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// This file names and finds collections and indexes. It must work for a user with the role in docs/reference.md#privileges,
+// This file names and finds collections and indexes. It must work for a user with the role in docs/privileges.md#privileges,
 // which allows neither listCollections nor listIndexes.
 
 // collectionNames holds the collections of the outbox, and those of the execution store or the selected queue.

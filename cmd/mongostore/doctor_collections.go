@@ -10,7 +10,7 @@ import (
 	"github.com/execstore/mongostore/internal/base/mongox"
 )
 
-const grantAdvice = "grant the privileges in docs/reference.md#privileges"
+const grantAdvice = "grant the privileges in docs/privileges.md#privileges"
 
 // checkDatabaseHasStore lists the collections and queues for the later checks. It reports a problem if it finds no store that the user may
 // read.

@@ -141,7 +141,7 @@ func checkPrivileges(ctx context.Context, x *checkup) error {
 	case len(lacking) == 0:
 	case canRead && !canWrite:
 		x.addFinding(severityNote, "this user is read-only, which is enough for inspection",
-			"applications, and commands that change data, need the write privileges in docs/reference.md#privileges")
+			"applications, and commands that change data, need the write privileges in docs/privileges.md#privileges")
 	default:
 		x.addFinding(severityBad, "this user lacks "+strings.Join(lacking, ", "), grantAdvice)
 	}

@@ -61,7 +61,7 @@ func TestMissingPrivilegesAreReported(t *testing.T) {
 		command("admin", "createUser", user, "pwd", "s3cr3t", "roles", bson.A{role})
 	}
 
-	const privileges = "privileges in docs/reference.md#privileges"
+	const privileges = "privileges in docs/privileges.md#privileges"
 	connectAs("reader", "s3cr3t").requireFinding(t, "rights", severityNote, "this user is read-only", privileges)
 	connectAs("half", "s3cr3t").requireFinding(t, "rights", severityBad,
 		"this user lacks remove on executions, insert on counters", privileges)

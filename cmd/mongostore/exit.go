@@ -91,7 +91,7 @@ func (a *app) toExitError(err error) *exitError {
 func (a *app) describeCause(err error) *exitError {
 	var known *exitError
 	var selectionErr topology.ServerSelectionError
-	const privilegesHint = "see the required privileges in docs/reference.md#privileges"
+	const privilegesHint = "see the required privileges in docs/privileges.md#privileges"
 	switch {
 	case errors.As(err, &known):
 		return known

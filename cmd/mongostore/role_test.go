@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The subtests share one server that requires authentication. Their users have the role of docs/reference.md#privileges, or a
+// The subtests share one server that requires authentication. Their users have the role of docs/privileges.md#privileges, or a
 // part of it.
 func TestDocumentedRole(t *testing.T) {
 	t.Parallel()

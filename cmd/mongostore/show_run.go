@@ -226,7 +226,7 @@ func (d executionDetails) runWaitReason(a *app, run *runformat.State) string {
 	case d.Status == runformat.Retrying && run.HasHeldWait():
 		return "blocked by an unread signal"
 	case d.Status == runformat.Retrying && run.HasStepAwaitingResume():
-		return "blocked by a step that has succeeded without a stored result; see docs/repair.md#a-result-that-cannot-be-stored"
+		return "blocked by a step that has succeeded without a stored result; see docs/flow/redo-and-rewind.md#a-result-that-cannot-be-stored"
 	case d.Status == runformat.Retrying && d.blockWithRemedy != "":
 		return "blocked"
 	case d.Status == runformat.Retrying && d.ActivePath == runformat.BlockedCall:

@@ -20,7 +20,7 @@ const (
 
 // checkPath compares the rounds of a path with each number in the path's row of the table.
 func (r *rounds) checkPath(t *testing.T, path string, trial func(t *testing.T, caller process) int) {
-	page, err := os.ReadFile("../../docs/reference.md")
+	page, err := os.ReadFile("../../docs/performance.md")
 	require.NoError(t, err)
 	row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(path) + ` \|(.*)\|(.*)\|$`).FindStringSubmatch(string(page))
 	require.NotNil(t, row, "the table has no row %q", path)

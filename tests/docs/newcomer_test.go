@@ -28,7 +28,7 @@ func TestNewcomer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
 	for page, serverFor := range map[string]func(testing.TB) *mongotest.Server{
-		"README.md": mongotest.Standalone, "docs/guide.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
+		"README.md": mongotest.Standalone, "docs/store.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
 	} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()

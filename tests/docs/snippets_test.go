@@ -24,10 +24,11 @@ var pageTests = map[string]struct {
 	maxBlocks int // the number of blocks that the test reads; 0 means all
 }{
 	"README.md":             {file: "tests/docs/newcomer_test.go"},
-	"docs/guide.md":         {file: "tests/docs/newcomer_test.go"},
+	"docs/store.md":         {file: "tests/docs/newcomer_test.go"},
 	"docs/outbox.md":        {file: "tests/docs/newcomer_test.go"},
 	"docs/flow.md":          {file: "tests/docs/flow_test.go"},
 	"docs/testing.md":       {file: "tests/docs/testing_test.go"},
+	"docs/store/testing.md": {file: "tests/docs/testing_test.go"},
 	"docs/recipes.md":       {file: "tests/docs/recipes_test.go"},
 	"docs/deploying.md":     {file: "tests/docs/deploying_test.go"},
 	"docs/monitor.md":       {file: "monitor/docs_test.go", maxBlocks: 1},
@@ -136,12 +137,12 @@ func TestSnippets(t *testing.T) {
 // guidesDir holds the workflow guides. As an exception they share one package, so that their tests are linked only once.
 const guidesDir = "docs/flow"
 
-// guideTests returns the files that run the guides' examples and the README's saga. Every guide must have one.
+// guideTests returns the files that run the guides' examples and the README's saga. Every guide with Go code must have one.
 func guideTests(t *testing.T) map[string]string {
 	t.Helper()
-	topics := []string{"fixture", "readme", "attempt", "early_signal"}
+	topics := []string{"fixture", "readme", "attempt", "early_signal", "moving"}
 	for name := range pages(t) {
-		if path.Dir(name) == guidesDir {
+		if path.Dir(name) == guidesDir && len(blocks(read(t, name), "go")) > 0 {
 			topics = append(topics, strings.TrimSuffix(path.Base(name), ".md"))
 		}
 	}

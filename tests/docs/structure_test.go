@@ -18,7 +18,7 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 		}
 	}
 	all := pages(t)
-	require.Contains(t, all, "docs/guide.md")
+	require.Contains(t, all, "docs/store.md")
 	for name := range all {
 		if strings.HasPrefix(name, "docs/") && !linked[name] {
 			t.Errorf("%s does not link to %s", index, name)
@@ -30,7 +30,7 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 func TestTutorialsAreShort(t *testing.T) {
 	t.Parallel()
 	const maxWords = 1200
-	for _, name := range []string{"docs/guide.md", "docs/flow.md", "docs/outbox.md"} {
+	for _, name := range []string{"docs/store.md", "docs/flow.md", "docs/outbox.md"} {
 		if words := len(strings.Fields(read(t, name))); words > maxWords {
 			t.Errorf("%s has %d words; the limit is %d", name, words, maxWords)
 		}

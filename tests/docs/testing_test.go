@@ -15,8 +15,8 @@ import (
 
 var fileNameComment = regexp.MustCompile(`^// (\w+\.go)\n`)
 
-// TestTestingPage follows the tutorial in docs/testing.md. It saves each Go block under the file name in its
-// first line, applies each diff to shop.go, runs each shell block, and checks that `go test` fails with each text block.
+// TestTestingPage follows docs/testing.md and then docs/store/testing.md. It saves each Go block under the file name in
+// its first line, applies each diff to shop.go, runs each shell block, and checks that `go test` fails with each text block.
 // At the end, the tests must pass.
 func TestTestingPage(t *testing.T) {
 	t.Parallel()
@@ -31,7 +31,7 @@ func TestTestingPage(t *testing.T) {
 		goCommand(t, module, server, strings.Fields(line)...)
 	}
 	shop, failures := "", 0
-	for _, m := range block.FindAllStringSubmatch(read(t, "docs/testing.md"), -1) {
+	for _, m := range block.FindAllStringSubmatch(read(t, "docs/testing.md")+read(t, "docs/store/testing.md"), -1) {
 		switch language, text := m[1], m[2]; language {
 		case "go":
 			name := fileNameComment.FindStringSubmatch(text)

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// This file lists the calls whose privileges docs/reference.md#privileges documents.
+// This file lists the calls whose privileges docs/privileges.md#privileges documents.
 
 func executionMethods() []methodCase {
 	ch := mongostore.Changes{

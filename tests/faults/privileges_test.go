@@ -173,10 +173,10 @@ func TestDocumentedPrivilegesAreSufficientAndNecessary(t *testing.T) {
 	for _, need := range privilegeSets {
 		table += fmt.Sprintf("| %s | %s |\n", need, strings.Join(methods[need], ", "))
 	}
-	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference.md"))
+	docs, err := os.ReadFile(filepath.Join("..", "..", "docs", "privileges.md"))
 	require.NoError(t, err)
 	if !strings.Contains(string(docs), table) {
-		t.Errorf("docs/reference.md#privileges must contain this table:\n%s", table)
+		t.Errorf("docs/privileges.md#privileges must contain this table:\n%s", table)
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Role is the application's role in docs/reference.md#privileges: the same actions on the collections of each store.
+// Role is the application's role in docs/privileges.md#privileges: the same actions on the collections of each store.
 type Role struct {
 	Executions, Outbox, Flow []string
 	Actions                  []string
@@ -30,10 +30,10 @@ var rolePattern = regexp.MustCompile(`db\.createRole\(\{
 // DocumentedRole reads the role from the page, so that the tests cannot drift from it.
 func DocumentedRole(tb testing.TB) Role {
 	tb.Helper()
-	page, err := readFromAncestorDir(filepath.Join("docs", "reference.md"))
+	page, err := readFromAncestorDir(filepath.Join("docs", "privileges.md"))
 	require.NoError(tb, err)
 	match := rolePattern.FindStringSubmatch(string(page))
-	require.NotNil(tb, match, "the role in docs/reference.md#privileges does not match rolePattern")
+	require.NotNil(tb, match, "the role in docs/privileges.md#privileges does not match rolePattern")
 	names := func(list string) []string {
 		return strings.Fields(strings.NewReplacer(`"`, "", ",", "", " and ", " ").Replace(list))
 	}
