@@ -28,7 +28,7 @@ func TestNewcomer(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "compiles the programs of the docs")
 	for page, serverFor := range map[string]func(testing.TB) *mongotest.Server{
-		"README.md": mongotest.Standalone, "docs/store.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
+		"docs/store.md": mongotest.Standalone, "docs/outbox.md": mongotest.ReplicaSet,
 	} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
@@ -37,13 +37,32 @@ func TestNewcomer(t *testing.T) {
 			programs, prints := blocks(text, "go"), blocks(text, "text")
 			require.NotEmpty(t, programs)
 			require.Len(t, prints, 1, "what the program prints")
-
-			module := buildProgram(t, server, programs)
-			require.Equal(t, prints[0], output(t, filepath.Join(module, "program"), strings.Join(programs, ""), prints[0]))
-			goCommand(t, module, server, "test", ".") // vets too
-			requireOnlyTheDriver(t, module)
+			checkProgram(t, server, programs, prints[0])
 		})
 	}
+}
+
+// TestNewcomerOfTheREADME does the same for each of the README's two programs, and tests the refunds of the first.
+func TestNewcomerOfTheREADME(t *testing.T) {
+	t.Parallel()
+	mongotest.SkipIfShort(t, "compiles the programs of the docs")
+	server := mongotest.Standalone(t)
+	text, _ := pageOn(t, "README.md", server)
+	programs := blocks(text, "go")
+	prints := blocks(text, "text")
+	require.Len(t, programs, 2)
+	require.Len(t, prints, 2, "what each program prints")
+	checkProgram(t, server, []string{programs[0], read(t, "tests/docs/testdata/readme_test.go.txt")}, prints[0])
+	checkProgram(t, server, programs[1:], prints[1])
+}
+
+// checkProgram builds and runs a program, and then runs the tests among its sources.
+func checkProgram(t *testing.T, server *mongotest.Server, sources []string, wantOutput string) {
+	t.Helper()
+	module := buildProgram(t, server, sources)
+	require.Equal(t, wantOutput, output(t, filepath.Join(module, "program"), strings.Join(sources, ""), wantOutput))
+	goCommand(t, module, server, "test", ".") // vets too
+	requireOnlyTheDriver(t, module)
 }
 
 // pageOn returns the text of a page, with the server's address and the name of a new database in its programs.

@@ -137,16 +137,16 @@ func TestSnippets(t *testing.T) {
 // guidesDir holds the workflow guides. As an exception they share one package, so that their tests are linked only once.
 const guidesDir = "docs/flow"
 
-// guideTests returns the files that run the guides' examples and the README's saga. Every guide with Go code must have one.
+// guideTests returns the files that run the guides' examples. Every guide with Go code must have one.
 func guideTests(t *testing.T) map[string]string {
 	t.Helper()
-	topics := []string{"fixture", "readme", "attempt", "early_signal", "moving"}
+	topics := []string{"fixture", "attempt", "early_signal", "moving"}
 	for name := range pages(t) {
 		if path.Dir(name) == guidesDir && len(blocks(read(t, name), "go")) > 0 {
 			topics = append(topics, strings.TrimSuffix(path.Base(name), ".md"))
 		}
 	}
-	files := map[string]string{guidesDir + "/readme.go": fileInPackage("page", blocks(read(t, "README.md"), "go")[0])}
+	files := map[string]string{}
 	for _, topic := range topics {
 		files[guidesDir+"/"+topic+"_test.go"] = fileInPackage("page", read(t, "tests/docs/testdata/guides/"+topic+"_test.go.txt"))
 	}
