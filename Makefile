@@ -278,7 +278,7 @@ fuzz: ## fuzz each target for FUZZTIME
 fmt/check: ## fail if any file needs formatting
 	@files=$$(gofmt -l $(GOFILES)) && if [ -n "$$files" ]; then echo "make fmt would change:"; echo "$$files"; exit 1; fi
 
-## Faults, and the figures in docs/fault-tests.md
+## Faults, and the figures in docs/reliability.md
 
 # The variables and the tests of each SCENARIO.
 FAULT_ENV_kills   = MONGOSTORE_TEST_TOPOLOGY=replicaset

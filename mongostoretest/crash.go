@@ -62,7 +62,7 @@ const defaultTimeBetweenSteps = time.Minute
 //	})
 //
 // Do not hold a lock of the fake during a database call, because a crashed process stays blocked in that call until the trial ends. See
-// docs/testing.md#how-crashes-are-simulated.
+// docs/testing.md#crashing-at-each-write.
 func CrashAfterEachWrite(tb testing.TB, app func(t testing.TB, client *mongo.Client, database string, clock *Clock) App) {
 	tb.Helper()
 	client, name := Database(tb)

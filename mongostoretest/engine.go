@@ -48,7 +48,7 @@ type Engine struct {
 // others with [Twice].
 //
 // The engine function is called once per worker, with that worker's client. Each repetition has a new database. Workers must share no lock
-// and make no slow calls, or the subtests for concurrent deliveries will not produce a race. See docs/store/testing.md#faults-of-testengine.
+// and make no slow calls, or the subtests for concurrent deliveries will not produce a race. See docs/store/testing.md.
 //
 //	func TestOrdersTolerateFaults(t *testing.T) {
 //		mongostoretest.TestEngine(t, func(t testing.TB, client *mongo.Client, db string) mongostoretest.Engine {
