@@ -26,7 +26,6 @@ var flowGroups = []struct {
 		{"steps", "steps"},
 		{"transactions", "of them transactional"},
 		{"signals", "signals"},
-		{"seconds", "seconds"},
 	}},
 	{"Faults", []flowCount{
 		{"worker_kills", "worker kills"},

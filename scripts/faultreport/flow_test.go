@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const flowRecords = `{"flow":"replica set","server":"7.0.34","seconds":171.4,"failed":false,"runs":10000,"worker_kills":70,"pauses":25,` +
+const flowRecords = `{"flow":"replica set","server":"7.0.34","failed":false,"runs":10000,"worker_kills":70,"pauses":25,` +
 	`"server_kills":5,"lost_replies":900,"steps":46000,"transactions":10000,"signals":20000,"interrupted_attempts":800,"discarded_results":300,` +
 	`"unfinished":0,"dead_letters":0,"wrong_results":0,"wrong_keys":0,"wrong_transactions":0,"wrong_signals":0}` + "\n"
 
 func TestFlowResultsHaveAListPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set with MongoDB 7.0.34:\n\n" +
-		"- **Work:** 10,000 runs, 46,000 steps, 10,000 of them transactional, 20,000 signals, 171 seconds.\n" +
+		"- **Work:** 10,000 runs, 46,000 steps, 10,000 of them transactional, 20,000 signals.\n" +
 		"- **Faults:** 70 worker kills, 25 worker pauses, 5 server kills, 900 lost replies.\n" +
 		"- **Effects:** 800 interrupted attempts, 300 discarded results.\n" +
 		"- **Violations:** 0 runs not `DONE`, 0 dead letters, 0 calls without exactly one result, " +

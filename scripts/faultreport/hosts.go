@@ -8,17 +8,18 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
+// baselineWork is the work without the library, to which the table compares the library's recovery.
+const baselineWork = "plain driver"
+
 // hostsRecord is the record of the test across hosts.
 type hostsRecord struct {
-	Hosts   int
-	Server  string
-	Seconds float64
-	Failed  bool
+	Hosts  int
+	Server string
+	Failed bool
 
 	Operations, Orders, Refunds, Violations int64
 	RolledBack                              int64 `json:"rolled_back"`
 
-	Work   []string // the keys of hostsFault.Recovery, in the order of the table
 	Faults []hostsFault
 }
 
@@ -27,9 +28,9 @@ type hostsFault struct {
 	Name             string
 	Count            int64
 	Lasted           float64
-	RepeatedSteps    int64 `json:"repeated_steps"`
-	RepeatedHandlers int64 `json:"repeated_handlers"`
-	Recovery         map[string]float64
+	RepeatedSteps    int64              `json:"repeated_steps"`
+	RepeatedHandlers int64              `json:"repeated_handlers"`
+	Recovery         map[string]float64 // by kind of work
 }
 
 func (r *report) addHosts(line []byte) error {
@@ -38,10 +39,8 @@ func (r *report) addHosts(line []byte) error {
 		return err
 	}
 	for _, f := range r.hosts.Faults {
-		for _, work := range r.hosts.Work {
-			if _, ok := f.Recovery[work]; !ok && f.Count > 0 {
-				return fmt.Errorf("test across hosts has no recovery time of %q after %q", work, f.Name)
-			}
+		if _, ok := f.Recovery[baselineWork]; !ok && f.Count > 0 {
+			return fmt.Errorf("test across hosts has no recovery time of %q after %q", baselineWork, f.Name)
 		}
 	}
 	return nil
@@ -49,6 +48,16 @@ func (r *report) addHosts(line []byte) error {
 
 // wholeSeconds rounds up, so that no published time is shorter than the measured one.
 func wholeSeconds(seconds float64) int64 { return int64(math.Ceil(seconds)) }
+
+// libraryRecovery returns the recovery time of the slowest kind of work that uses the library.
+func (f hostsFault) libraryRecovery() (longest float64) {
+	for work, seconds := range f.Recovery {
+		if work != baselineWork {
+			longest = max(longest, seconds)
+		}
+	}
+	return longest
+}
 
 // headline returns the sentences for the README. It hides no violation.
 func (h *hostsRecord) headline() string {
@@ -69,23 +78,21 @@ func (h *hostsRecord) headline() string {
 		h.Hosts, count(h.Orders, "orders"), count(h.Refunds, "refunds"), count(faults, "partitions, kills and other faults"), result)
 }
 
-// results returns the totals, the table of faults and the table of recovery times.
+// results returns the totals and the table of faults.
 func (h *hostsRecord) results() string {
-	faults := markdown.NewTable("fault", "times injected", "longest duration (s)", "repeated steps", "repeated handlers")
-	recovery := markdown.NewTable(append([]string{"longest recovery (s)"}, h.Work...)...)
+	t := markdown.NewTable("fault", "times injected", "longest duration (s)", "repeated steps", "repeated handlers",
+		"recovery (s)", "recovery of the "+baselineWork+" (s)")
 	for _, f := range h.Faults {
-		if f.Count == 0 {
-			continue
+		if f.Count > 0 {
+			t.Row(f.Name, f.Count, int64(math.Round(f.Lasted)), f.RepeatedSteps, f.RepeatedHandlers,
+				wholeSeconds(f.libraryRecovery()), wholeSeconds(f.Recovery[baselineWork]))
 		}
-		faults.Row(f.Name, f.Count, int64(math.Round(f.Lasted)), f.RepeatedSteps, f.RepeatedHandlers)
-		row := []any{f.Name}
-		for _, work := range h.Work {
-			row = append(row, wholeSeconds(f.Recovery[work]))
-		}
-		recovery.Row(row...)
 	}
-	totals := fmt.Sprintf("%s The test took %d minutes on MongoDB %s, and found %s in %s of all kinds. Former primaries rolled back %s.",
-		h.headline(), int64(math.Round(h.Seconds/60)), h.Server, count(h.Violations, "violations"), count(h.Operations, "operations"),
-		count(h.RolledBack, "further orders"))
-	return markdown.Wrap(totals, lineWidth) + "\n\n" + faults.String() + "\n" + recovery.String()
+	totals := fmt.Sprintf("On MongoDB %s, the test found %s in %s, which include %s with %s. Former primaries rolled back %s.",
+		h.Server, count(h.Violations, "violations"), count(h.Operations, "operations"), count(h.Orders, "orders"),
+		count(h.Refunds, "refunds"), count(h.RolledBack, "further orders"))
+	if h.Failed {
+		totals += " **The test failed.**"
+	}
+	return markdown.Wrap(totals, lineWidth) + "\n\n" + t.String()
 }

@@ -21,16 +21,11 @@ var limitsCounts = []flowCount{
 	{"leaked_slots", "slots that were never freed"},
 	{"outlived_leases", "of these"},
 	{"repeated_attempts", "of these"},
-	{"split_runs", "runs"},
-	{"holder_records", "temporary documents"},
-	{"leaked_records", "of those documents"},
 }
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
 	"The test allows two documented exceptions. A step that continues after its worker has lost the lease on the run may exceed a " +
-	"concurrency limit; the test saw %s. A step that is repeated after an interruption may exceed a rate limit; the test saw %s.\n\n" +
-	"The test also executed %s under limits that are each stored in many documents, and the findings above cover these too. " +
-	"The engines created at least %s to track these runs, and %s remained at the end."
+	"concurrency limit; the test saw %s. A step that is repeated after an interruption may exceed a rate limit; the test saw %s."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

@@ -8,7 +8,6 @@ import (
 )
 
 const limitsRecords = `{"limits":"replica set of three","failed":false,"runs":10000,"worker_kills":21,"server_kills":3,` +
-	`"split_runs":800,"holder_records":950,"leaked_records":0,` +
 	`"lost_replies":900,"exceeded_quotas":0,"unfinished":0,"leaked_slots":0,"outlived_leases":12,"repeated_attempts":7}` + "\n"
 
 func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
@@ -16,9 +15,7 @@ func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
 		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. The test allows two documented exceptions. " +
 		"A step that continues after its worker has lost the lease on the run may exceed a concurrency limit; the test saw 12 of these. " +
-		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these. " +
-		"The test also executed 800 runs under limits that are each stored in many documents, and the findings above cover these too. " +
-		"The engines created at least 950 temporary documents to track these runs, and 0 of those documents remained at the end."
+		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
 

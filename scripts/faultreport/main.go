@@ -1,7 +1,6 @@
-// Faultreport generates the results in docs/fault-tests.md, the summary and the count of injected bugs in docs/reliability.md,
-// and the headlines in the README, from the reports of the fault suite.
+// Faultreport generates the results in docs/reliability.md and the headlines in the README, from the reports of the fault suite.
 //
-//	go run ./scripts/faultreport [-results docs/fault-tests.md] [-summary docs/reliability.md] [-readme README.md] FILE...
+//	go run ./scripts/faultreport [-results docs/reliability.md] [-readme README.md] FILE...
 //
 // Each FILE has one JSON record per line, from any number of runs. A block changes only if there are records
 // for it. If only some of the injected bugs have a record, faultreport keeps their published count, writes the
@@ -21,12 +20,11 @@ import (
 const lineWidth = 140
 
 // pages has the paths of the files with generated blocks.
-type pages struct{ results, summary, readme string }
+type pages struct{ results, readme string }
 
 func main() {
 	var out pages
-	flag.StringVar(&out.results, "results", "docs/fault-tests.md", "the `file` for the results of each test")
-	flag.StringVar(&out.summary, "summary", "docs/reliability.md", "the `file` for the summary and the count of injected bugs")
+	flag.StringVar(&out.results, "results", "docs/reliability.md", "the `file` for the results of each test")
 	flag.StringVar(&out.readme, "readme", "README.md", "the `file` for the headlines")
 	flag.Parse()
 	if flag.NArg() == 0 {
@@ -76,13 +74,12 @@ func (r *report) write(out pages) error {
 		)
 	}
 	if len(r.caught) > 0 {
-		errs = append(errs, r.writeMutantCount(out.summary))
+		errs = append(errs, r.writeMutantCount(out.results))
 	}
 	if len(r.faults) > 0 {
 		errs = append(errs,
-			markdown.WriteBlock(out.summary, "summary", r.summary()),
+			markdown.WriteBlock(out.results, "summary", r.summary()),
 			markdown.WriteBlock(out.results, "faults", r.faultTable()),
-			markdown.WriteBlock(out.results, "histories", r.historyTable()),
 			markdown.WriteBlock(out.readme, "reliability", markdown.Wrap(r.headline(), lineWidth)+"\n"),
 		)
 	}

@@ -51,7 +51,7 @@ func TestPartialRunPublishesNoMutantCount(t *testing.T) {
 	require.NoError(t, os.WriteFile(page, []byte(published), 0o600))
 	lines := caughtLines()
 	for _, partial := range [][]string{lines[:1], lines[1:]} {
-		err := parseReport(t, strings.Join(partial, "")).write(pages{summary: page})
+		err := parseReport(t, strings.Join(partial, "")).write(pages{results: page})
 		require.ErrorContains(t, err, "has no record")
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// faultKind is one row of the fault and history tables.
+// faultKind is one row of a table of faults.
 type faultKind struct {
 	id    string // the value of record.Kind
 	label string
@@ -59,7 +59,6 @@ type record struct {
 
 	Loads      int64 `json:"loads"`
 	Commits    int64 `json:"commits"`
-	Open       int64 `json:"open"`
 	Stale      int64 `json:"stale"`
 	Unwritten  int64 `json:"unwritten"`
 	Violations int64 `json:"violations"`
@@ -84,7 +83,6 @@ func (r record) plus(other record) record {
 	r.Wrong += other.Wrong
 	r.Loads += other.Loads
 	r.Commits += other.Commits
-	r.Open += other.Open
 	r.Stale += other.Stale
 	r.Unwritten += other.Unwritten
 	r.Violations += other.Violations
@@ -100,21 +98,22 @@ func sumRecords(records map[string]record) (sum record) {
 
 // report aggregates the records of all runs.
 type report struct {
-	kinds             []faultKind           // the rows of the tables
-	sharded           map[string]*report    // by MongoDB version; these records count nowhere else
-	faults, histories map[string]record     // sums by fault kind
-	caught            map[string]bool       // by mutant; false if any run missed it
-	flows             map[string]flowRecord // the last record of each topology
-	limits            map[string]string     // the paragraph for the last record of each topology
-	hosts             *hostsRecord          // the last record, or nil
-	kills             record                // the sum of the tests that kill relay and bus processes
-	durations         map[string]bool       // the DURATION settings of the runs
+	kinds     []faultKind           // the rows of the tables
+	sharded   map[string]*report    // by MongoDB version; these records count nowhere else
+	faults    map[string]record     // sums by fault kind
+	histories record                // the sum of the linearizability checks
+	caught    map[string]bool       // by mutant; false if any run missed it
+	flows     map[string]flowRecord // the last record of each topology
+	limits    map[string]string     // the paragraph for the last record of each topology
+	hosts     *hostsRecord          // the last record, or nil
+	kills     record                // the sum of the tests that kill relay and bus processes
+	durations map[string]bool       // the DURATION settings of the runs
 }
 
 func newReport() *report {
 	return &report{
 		kinds: faultKinds, sharded: map[string]*report{}, flows: map[string]flowRecord{}, limits: map[string]string{},
-		faults: map[string]record{}, histories: map[string]record{}, caught: map[string]bool{}, durations: map[string]bool{},
+		faults: map[string]record{}, caught: map[string]bool{}, durations: map[string]bool{},
 	}
 }
 
@@ -160,7 +159,7 @@ func (r *report) addLine(line []byte) error {
 	case !slices.ContainsFunc(r.kinds, func(k faultKind) bool { return k.id == rec.Kind }):
 		return fmt.Errorf("scenario %q has unknown fault kind %q", rec.Fault+rec.History, rec.Kind)
 	case rec.History != "":
-		r.histories[rec.Kind] = r.histories[rec.Kind].plus(rec)
+		r.histories = r.histories.plus(rec)
 	default:
 		if rec.Shared {
 			rec.Injected = 0

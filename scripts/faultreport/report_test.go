@@ -16,7 +16,7 @@ const sampleRecords = `{"fault":"kill","kind":"server-kill","duration":"10s","in
 {"fault":"step-down","kind":"failover","duration":"10s","store":"outbox","shared":true,"injected":4,"acknowledged":2,"doubled":2}
 {"fault":"proxy","kind":"network","duration":"10s","injected":1200,"lost_replies":300,"acknowledged":10,"reordered":3}
 {"fault":"pool","kind":"small-pool","duration":"1m0s","injected":7865,"acknowledged":100,"wrong":4}
-{"history":"kill","kind":"server-kill","loads":10,"commits":20,"open":1,"stale":2}
+{"history":"kill","kind":"server-kill","loads":10,"commits":20,"stale":2}
 {"history":"another kill","kind":"server-kill","loads":5,"commits":1,"unwritten":3,"violations":4}
 `
 
@@ -33,14 +33,12 @@ func TestRecordsAreSummedByKind(t *testing.T) {
 	table := r.faultTable()
 	require.Contains(t, table, "| kind | faults |")
 	require.Contains(t, table, "| server kills | 40 | 2,500 | 4 | **1 lost** |\n")
-	require.Contains(t, table, "| network faults | 1,200 (300 lost replies) | 10 |")
-	require.Contains(t, table, "| total |  | 2,617 | 4 | **1 lost, 2 applied twice, 3 out of order, 4 wrong results** |\n")
+	require.Contains(t, table, "| network faults | 1,200 (300 lost replies) | 10 | 0 | **3 out of order** |\n")
 	require.Contains(t, table, "`DURATION=10s` and `DURATION=1m0s`")
 	require.NotContains(t, table, "full disks", "this kind has no records")
-	require.Contains(t, r.historyTable(), "| server kills | 15 | 2 | 3 | 21 | 1 | 4 |\n")
 	require.Equal(t, "The store and the outbox were tested under injected server crashes, failovers, lost replies and other faults: "+
 		"3 of 2,617 acknowledged operations were lost or applied twice, and **other checks failed**. "+
-		"Linearizability checks of 36 loads and commits found 4 violations. ",
+		"Linearizability checks of 36 loads and commits found 4 violations. They allowed 2 stale loads and 3 unjournaled loads. ",
 		strings.ReplaceAll(r.summary(), "\n", " "))
 }
 
@@ -51,7 +49,6 @@ func TestFaultTableWithoutViolations(t *testing.T) {
 	require.Equal(t, `| kind | faults | acknowledged operations | unknown outcomes | violations |
 | --- | ---: | ---: | ---: | ---: |
 | failovers | 2 | 1,200 | 5 | 0 |
-| total |  | 1,200 | 5 | 0 |
 
 `+"Measured with `DURATION=10s`. All unknown outcomes were resolved.\n", parseReport(t, cleanRecord).faultTable())
 }
@@ -61,6 +58,12 @@ func TestFaultTableShowsUnresolvedOutcomes(t *testing.T) {
 	table := parseReport(t, cleanRecord+`{"fault":"b","kind":"failover","unknown":2,"resolved":1}`).faultTable()
 	require.Contains(t, table, "| failovers | 2 | 1,200 | 7 (**6 resolved**) | 0 |\n")
 	require.Contains(t, table, "**Some unknown outcomes were not resolved.**")
+}
+
+func TestFaultTableNamesEachKindOfViolation(t *testing.T) {
+	t.Parallel()
+	table := parseReport(t, `{"fault":"a","kind":"failover","lost":1,"doubled":2,"reordered":3,"wrong":4}`).faultTable()
+	require.Contains(t, table, "| **1 lost, 2 applied twice, 3 out of order, 4 wrong results** |\n")
 }
 
 func TestFaultSharedByWorkloadsIsCountedOnce(t *testing.T) {
@@ -126,8 +129,7 @@ func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
 	}
 	records := []string{write("faults.jsonl", sampleRecords+strings.Join(caughtLines(), ""))}
 	out := pages{
-		results: write("fault-tests.md", staleBlock("faults")+staleBlock("histories")),
-		summary: write("reliability.md", staleBlock("summary")+staleBlock("mutants")),
+		results: write("reliability.md", staleBlock("summary")+staleBlock("faults")+staleBlock("mutants")),
 		readme:  write("README.md", "nothing"),
 	}
 	require.ErrorContains(t, run(records, out), "no markers for reliability")
@@ -135,10 +137,8 @@ func TestRunReplacesOnlyGeneratedBlocks(t *testing.T) {
 	require.NoError(t, run(records, out))
 	require.NoError(t, run(records, out), "a second run must be a no-op")
 
-	for _, page := range []string{out.results, out.summary} {
-		require.Equal(t, 2, strings.Count(read(page), "between\n"))
-		require.NotContains(t, read(page), "STALE")
-	}
+	require.Equal(t, 3, strings.Count(read(out.results), "between\n"))
+	require.NotContains(t, read(out.results), "STALE")
 	require.Regexp(t, `^a\n<!-- reliability:begin -->\nThe store and the outbox [^.]*\.\n<!-- reliability:end -->\nb\n$`, read(out.readme))
 }
 

@@ -19,14 +19,12 @@ const shardedRecords = `{"fault":"a","kind":"shard-kill","version":"8.0.23","dur
 func TestShardedVersionsShareOneTable(t *testing.T) {
 	t.Parallel()
 	without, with := parseReport(t, sampleRecords), parseReport(t, sampleRecords+shardedRecords)
-	require.Equal(t, without.summary()+without.faultTable()+without.historyTable(), with.summary()+with.faultTable()+with.historyTable())
+	require.Equal(t, without.summary()+without.faultTable(), with.summary()+with.faultTable())
 	require.Equal(t, `| MongoDB | kind | faults | acknowledged operations | unknown outcomes | violations |
 | --- | --- | ---: | ---: | ---: | ---: |
 | 7.0.34 | chunk migrations | 30 | 10 | 0 | 0 |
 |  | shard kills | 4 | 2,001 | 0 | **1 lost** |
-|  | total |  | 2,011 | 0 | **1 lost** |
 | 8.0.23 | shard kills | 2 | 7 | 0 | 0 |
-|  | total |  | 7 | 0 | 0 |
 
 All unknown outcomes were resolved.
 
@@ -55,14 +53,14 @@ func newPage(t *testing.T) (generate func(records string) string) {
 	dir := t.TempDir()
 	page, file := filepath.Join(dir, "page.md"), filepath.Join(dir, "records.jsonl")
 	blocks := ""
-	const names = "summary faults histories mutants sharded flow flow-headline limits hosts hosts-headline reliability"
+	const names = "summary faults mutants sharded flow flow-headline limits hosts hosts-headline reliability"
 	for name := range strings.FieldsSeq(names) {
 		blocks += "<!-- " + name + ":begin -->\n<!-- " + name + ":end -->\n"
 	}
 	require.NoError(t, os.WriteFile(page, []byte(blocks), 0o600))
 	return func(records string) string {
 		require.NoError(t, os.WriteFile(file, []byte(records), 0o600))
-		require.NoError(t, run([]string{file}, pages{results: page, summary: page, readme: page}))
+		require.NoError(t, run([]string{file}, pages{results: page, readme: page}))
 		text, err := os.ReadFile(page)
 		require.NoError(t, err)
 		return string(text)

@@ -25,20 +25,21 @@ func (r *report) headline() string {
 	total := sumRecords(r.faults)
 	text := fmt.Sprintf("The store and the outbox were tested under injected %s: %s of %s were lost or applied twice",
 		faults, markdown.FormatInt(total.Lost+total.Doubled), count(total.Acknowledged, "acknowledged operations"))
-	if total.Reordered+total.Wrong+sumRecords(r.histories).Violations > 0 || r.kills.Failed {
+	if total.Reordered+total.Wrong+r.histories.Violations > 0 || r.kills.Failed {
 		text += ", and **other checks failed**"
 	}
 	return text + "."
 }
 
-// summary returns the opening paragraph of docs/reliability.md, which starts with the headline.
+// summary returns the paragraph about the store and the outbox, which starts with the headline.
 func (r *report) summary() string {
 	text := r.headline()
 	if r.kills.ProcessKills > 0 {
 		text += " " + r.processKills()
 	}
-	if len(r.histories) > 0 {
-		text += " " + r.historyChecks()
+	if r.histories != (record{}) {
+		text += fmt.Sprintf(" %s They allowed %s and %s.",
+			r.historyChecks(), count(r.histories.Stale, "stale loads"), count(r.histories.Unwritten, "unjournaled loads"))
 	}
 	return markdown.Wrap(text, lineWidth) + "\n"
 }
@@ -55,7 +56,6 @@ func (r *report) processKills() string {
 
 // historyChecks returns one sentence about all histories.
 func (r *report) historyChecks() string {
-	total := sumRecords(r.histories)
 	return fmt.Sprintf("Linearizability checks of %s found %s.",
-		count(total.Loads+total.Commits, "loads and commits"), count(total.Violations, "violations"))
+		count(r.histories.Loads+r.histories.Commits, "loads and commits"), count(r.histories.Violations, "violations"))
 }

@@ -19,7 +19,7 @@ func (r *report) faultTable() string {
 	return t.String() + "\nMeasured with " + r.durationSettings() + ". " + resolution(sumRecords(r.faults)) + "\n"
 }
 
-// faultRows returns the cells under faultColumns for each kind that has records, and for their total.
+// faultRows returns the cells under faultColumns for each kind that has records.
 func (r *report) faultRows() (rows [][]any) {
 	addRow := func(label string, faults any, sum record) {
 		rows = append(rows, []any{label, faults, sum.Acknowledged, unknownCell(sum), violationsCell(sum)})
@@ -35,7 +35,6 @@ func (r *report) faultRows() (rows [][]any) {
 			addRow(kind.label, sum.Injected, sum)
 		}
 	}
-	addRow("total", "", sumRecords(r.faults))
 	return rows
 }
 
@@ -75,16 +74,6 @@ func resolution(total record) string {
 
 func (r *report) durationSettings() string {
 	return "`DURATION=" + strings.Join(slices.Sorted(maps.Keys(r.durations)), "` and `DURATION=") + "`"
-}
-
-func (r *report) historyTable() string {
-	t := markdown.NewTable("kind", "loads", "stale loads", "unjournaled loads", "commits", "unresolved commits", "violations")
-	for _, kind := range r.kinds {
-		if sum, ran := r.histories[kind.id]; ran {
-			t.Row(kind.label, sum.Loads, sum.Stale, sum.Unwritten, sum.Commits, sum.Open, sum.Violations)
-		}
-	}
-	return t.String()
 }
 
 // count returns a text such as "1,200 loads".

@@ -3,22 +3,29 @@ package docs_test
 import (
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/execstore/mongostore/internal/testenv/markdown"
 	"github.com/execstore/mongostore/tests/mutation"
 )
 
-// The summary in docs/reliability.md must match the table of faults in docs/fault-tests.md, and start with the README's headline.
+// The summary in docs/reliability.md must match the table of faults below it, and start with the README's headline.
 func TestReliabilitySummaryMatchesTables(t *testing.T) {
 	t.Parallel()
 	summary := strings.Join(strings.Fields(generatedBlock(t, read(t, "docs/reliability.md"), "summary")), " ")
-	faults := generatedBlock(t, read(t, "docs/fault-tests.md"), "faults")
-	total := regexp.MustCompile(`\| total \|  \| ([\d,]+) \|`).FindStringSubmatch(faults)
-	require.NotNil(t, total, "the table of faults has no total")
-	require.Contains(t, summary, " of "+total[1]+" acknowledged operations ")
+	faults := generatedBlock(t, read(t, "docs/reliability.md"), "faults")
+	var acknowledged int64
+	for _, row := range regexp.MustCompile(`(?m)^\|[^|]*\|[^|]*\| ([\d,]+) \|`).FindAllStringSubmatch(faults, -1) {
+		n, err := strconv.ParseInt(strings.ReplaceAll(row[1], ",", ""), 10, 64)
+		require.NoError(t, err)
+		acknowledged += n
+	}
+	require.Positive(t, acknowledged, "the table of faults has no rows")
+	require.Contains(t, summary, " of "+markdown.FormatInt(acknowledged)+" acknowledged operations ")
 	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "reliability")), " ")
 	require.NotEmpty(t, headline)
 	require.True(t, strings.HasPrefix(summary, headline), "the README says: %s", headline)
@@ -34,7 +41,7 @@ func TestPublishedCountOfInjectedBugsMatchesTheCode(t *testing.T) {
 func TestWorkflowHeadlineMatchesResults(t *testing.T) {
 	t.Parallel()
 	headline := strings.Join(strings.Fields(generatedBlock(t, read(t, "README.md"), "flow-headline")), " ")
-	results := generatedBlock(t, read(t, "docs/fault-tests.md"), "flow")
+	results := generatedBlock(t, read(t, "docs/reliability.md"), "flow")
 	for _, noun := range []string{"runs", "worker kills", "lost replies"} {
 		count := regexp.MustCompile(` [\d,]+ ` + noun).FindString(headline)
 		require.NotEmpty(t, count, "the README says: %s", headline)

@@ -69,6 +69,7 @@ func (s *flowScenario) check() {
 	}
 	t.Logf("%+v", *r)
 	assert.Zero(t, c.violations, "violations")
+	// A test that has not reached these cases proves nothing.
 	assert.Positive(t, r.WorkerKills, "worker kills")
 	assert.Positive(t, r.Pauses, "pauses")
 	assert.Positive(t, r.LostReplies, "lost replies")

@@ -33,7 +33,8 @@ func (f *flowFleet) forwardCalls(p *flowProcess) {
 	}
 }
 
-// runUntilLeasesWereHandedOver adds runs, one at a time, if the workers have been too busy to accept handovers.
+// runUntilLeasesWereHandedOver adds runs, one at a time, if the workers have been too busy to accept handovers. The proxy must have lost
+// the reply to a commit that took a lease, and to one that ended a lease.
 func (s *flowScenario) runUntilLeasesWereHandedOver() bool {
 	ctx, cancel := context.WithTimeout(s.t.Context(), retryTimeout)
 	defer cancel()

@@ -264,7 +264,7 @@ func (w *flowWorker) apply(c *flow.Context, in flowInput, out flowResults) (stri
 	return value, err
 }
 
-// attempt returns the function of a step. Each call of it returns a different value.
+// attempt returns the function of a step. Each call of it returns a different value, so that the checks can tell attempts apart.
 func (w *flowWorker) attempt(run string, in flowInput, name string, work stepWork) func(context.Context) (string, error) {
 	return w.attemptWithPrefix("", run, in, name, work)
 }

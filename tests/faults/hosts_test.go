@@ -36,7 +36,7 @@ const (
 )
 
 // TestAcrossHosts runs an application with default settings on seven hosts, and injects faults that no proxy can imitate.
-// docs/fault-tests.md#across-hosts describes the scenario, and tests/README.md#the-hosts-scenario says how to run it.
+// docs/reliability.md#across-hosts has the results, and tests/README.md#the-hosts-scenario says how to run it.
 func TestAcrossHosts(t *testing.T) {
 	if uri := os.Getenv(envHostsURI); uri != "" {
 		if worker, err := strconv.Atoi(os.Getenv(envHostsWorker)); err == nil {
@@ -223,7 +223,8 @@ func (s *hostsScenario) countOrders() int {
 	return len(slices.DeleteFunc(s.load.snapshot(), func(c timedCall) bool { return !c.isOrder() }))
 }
 
-// inject injects one fault, and waits until all work is normal.
+// inject injects one fault while the bank holds a call, and waits until all work is normal. The bank applies half of the held calls
+// before the fault and half after it, because the caller cannot tell those cases apart.
 func (s *hostsScenario) inject(fault hostsFault) {
 	for _, p := range s.members {
 		s.await("a member to rejoin", func() bool {

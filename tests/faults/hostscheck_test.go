@@ -163,7 +163,8 @@ func (s *hostsScenario) checkRequests(ctx context.Context, requests []timedCall)
 	}
 }
 
-// checkTally checks the writes of the transactional handler.
+// checkTally checks the writes of the transactional handler. They count towards no recovery time, because MongoDB keeps the locks of a
+// killed worker's transaction for up to 90 s.
 func (s *hostsScenario) checkTally(ctx context.Context, events []timedCall) {
 	s.await("the last deliveries", func() bool {
 		stats, err := s.checker.events.Stats(ctx)

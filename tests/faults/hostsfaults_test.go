@@ -17,7 +17,9 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/netns"
 )
 
-// hostsFault is a kind of fault. It begins while the bank holds a call of one of its services, which it takes in turn.
+// hostsFault is a kind of fault. It begins while the bank holds a call of one of its services, which it takes in turn. A fault of a
+// worker hits the one that made the call. A pause or a partition lasts until another worker has repeated the call, or an order has
+// finished on a new primary. A host that is cut off still reaches the bank.
 type hostsFault struct {
 	name     string
 	services []string

@@ -24,7 +24,7 @@ const (
 	pollInterval  = 100 * time.Millisecond
 )
 
-// kindsOfWork is in the order of the report. Three kinds are orders, which add up to two a second.
+// kindsOfWork are timed separately. Three kinds are orders, which add up to two a second.
 var kindsOfWork = []string{rawWork, commitWork, orderWork, waitWork, longWaitWork, requestWork, limitedWork, tickWork, eventWork}
 
 // timedCall is an operation, from its submission until its caller has the result or all its handlers have had their effect.

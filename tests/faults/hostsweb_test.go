@@ -17,7 +17,8 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-// The kinds of work, with their names in the report.
+// The kinds of work, with their names in the report. The two waits are orders too, and differ only in how they call Result.
+// scripts/faultreport finds the baseline by the name of rawWork.
 const (
 	rawWork      = "plain driver"
 	commitWork   = "commit"

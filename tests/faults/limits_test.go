@@ -38,7 +38,8 @@ var (
 )
 
 // TestLimitsSurviveKills executes runs with tickets in four processes, which it kills. It also loses replies, kills the
-// primary, and cancels, terminates and deletes runs.
+// primary, and cancels, terminates and deletes runs. The peak use of each quota must equal the quota, with no tolerance apart from the
+// exceptions at quotaUsage. Every run must finish, and no slot may stay taken.
 // Like TestFlowSurvivesKills, it is not parallel.
 func TestLimitsSurviveKills(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")

@@ -23,7 +23,8 @@ const (
 )
 
 // TestRequestsSurviveKills sends requests and their duplicates to one run from four processes, which also execute it. It kills and
-// pauses them, and loses the server's replies. It is not parallel, for the reason given at TestFlowSurvivesKills.
+// pauses them, and loses the server's replies. The run must apply each request once, and every reply must agree with the run's result.
+// It is not parallel, for the reason given at TestFlowSurvivesKills.
 func TestRequestsSurviveKills(t *testing.T) {
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
 	server := mongotest.Start(t, mongotest.Options{ReplicaSet: true}).Node(0)

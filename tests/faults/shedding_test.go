@@ -84,6 +84,7 @@ func TestWorkloadsUnderLoadShedding(t *testing.T) {
 	w.finish(t)
 }
 
+// TestFlowRepeatsNoStepUnderLoadShedding rejects most commands for 8 s, while an engine with default settings executes runs.
 func TestFlowRepeatsNoStepUnderLoadShedding(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "belongs to make test/faults")
