@@ -41,7 +41,7 @@ type registeredAction struct {
 // run as in Step, and the action stays open.
 //
 // opts takes at most one value, which applies to both functions. It may set only Timeout, Backoff and Ticket, and only those take their
-// defaults from Options.Step. See docs/flow/sagas.md#open-actions.
+// defaults from Options.Step. See docs/flow/sagas.md.
 //
 // RegisterAction panics if an argument is nil or invalid, if another action has the name, or if Run or Drain is in progress.
 func RegisterAction[In, Out any](
@@ -100,7 +100,7 @@ func actionOptions(opts []StepOptions, defaults StepOptions) (StepOptions, error
 //
 // The action is open until it fails, is kept or is undone. If the workflow function succeeds, it keeps the actions that it has reached. If
 // it returns an error while actions are open, it is never called again. The engine cancels the attached children, and then undoes the
-// open actions, newest first. See docs/flow/sagas.md#open-actions.
+// open actions, newest first. See docs/flow/sagas.md#undoing.
 //
 // opts takes at most one value, whose Timeout, Backoff and Ticket each replace those of RegisterAction; any other option blocks the run.
 // That Ticket is stored with in, and serves every later attempt and the undo, whatever a deploy passes. Timeout and Backoff are not stored,

@@ -25,7 +25,7 @@ import (
 //     or removed, or another was added before it.
 //   - An unread signal would hold a wait that the run has come to, because it cannot be read or has an unexpected name.
 //
-// For further conflicts and the limits of the check, see docs/flow/deploys.md#conflicts-of-checkreplay.
+// For further conflicts and the limits of the check, see docs/flow/deploys.md#checking-before-a-deploy.
 //
 // Returns ErrNotFound if the run does not exist, ErrDamaged if it cannot be read, and ErrInvalid if id is invalid.
 func (e *Engine) CheckReplay(ctx context.Context, id string) error {

@@ -22,7 +22,7 @@ func (r *run) finishedError() error { return fmt.Errorf("%w: %q is %s", ErrFinis
 // first.
 //
 // A second Cancel changes nothing. If the function ignores ErrCancelled, the run continues, and Terminate is the way to end it. See
-// docs/flow/cancellation.md#delivery-of-a-cancellation.
+// docs/flow/cancellation.md#how-a-run-is-cancelled.
 //
 // Returns ErrNotFound if the run does not exist, and ErrFinished if it has finished. Returns ErrInvalid if id is invalid or ctx has an open
 // transaction.

@@ -44,5 +44,5 @@
 //
 // Run IDs, names and signal keys are UTF-8 without NUL, of at most 1,024 bytes.
 //
-// docs/flow.md is the tutorial. docs/flow/lifecycle.md has the rare cases, and links to a guide for each topic.
+// docs/flow.md is the tutorial. The directory docs/flow has a guide for each topic.
 package flow

@@ -22,7 +22,7 @@ import (
 // unless another branch of the run is working. Slots go to the highest priority first, then to each key in turn, and then to the oldest
 // ticket. There is no maximum number of keys or holders.
 //
-// docs/flow/limits.md is the guide. For pauses, crashes and large limits, see docs/flow/limits.md#slots-and-rates.
+// docs/flow/limits.md is the guide.
 type Limit struct {
 	// Total applies to all tickets together, and PerKey to those of each key.
 	Total, PerKey Quota
@@ -35,7 +35,7 @@ type Quota struct {
 	Concurrency int
 	// Rate is the number of runs and attempts that may begin in any period of length Per, by Config.Clock. They may all begin at once. Each
 	// counts as its Ticket.Cost. An attempt that is repeated after a crash or a lost lease does not count again, and can exceed Rate. Set both
-	// Rate and Per, or neither. See docs/flow/limits.md#slots-and-rates.
+	// Rate and Per, or neither. See docs/flow/limits.md#caveats.
 	Rate int
 	Per  time.Duration
 }

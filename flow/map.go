@@ -21,7 +21,7 @@ import (
 //
 // After an error or a cancellation, no further item begins, except those that a crashed process may have begun. Map waits for the items in
 // progress, and joins their errors in order. It returns ErrCancelled if a cancellation has kept items from beginning. The result of an item
-// that has failed or not begun is the zero value. See docs/flow/branches.md#items-of-a-map.
+// that has failed or not begun is the zero value. See docs/flow/branches.md#branches.
 func Map[In, Out any](c *Context, name string, items []In, limit int, fn func(c *Context, i int, item In) (Out, error)) ([]Out, error) {
 	c.beginCall()
 	defer c.endCall()

@@ -267,7 +267,8 @@ func (a *activation) applyFinalStatus(r *run, ch *mongostore.Changes, o outcome)
 	if r.ChildrenAbandoned {
 		o.failedCalls = nil
 	}
-	if o.status == runformat.Done && r.FirstInput.Size()+o.value.Size() > maxInputOrResultBytes { // the result may need the space
+	// The result may need the space. If the run is later rewound and starts over, it does so with its latest input and labels.
+	if o.status == runformat.Done && r.FirstInput.Size()+o.value.Size() > maxInputOrResultBytes {
 		r.FirstInput = payload{}
 		r.FirstOptions = runformat.FirstOptions{}
 	}

@@ -25,13 +25,13 @@ import (
 // ID. Both functions may be called concurrently, and more than once for a time.
 //
 // If next returns its times in a named zone, each reading of that zone's clock gets one run, even if an update of the time zone data moves
-// it to another instant. See docs/flow/schedules.md#updates-of-the-time-zone-data.
+// it to another instant. See docs/flow/schedules.md#time-zones.
 //
 // Each time that passes while an engine is running gets a run, even if all workers are busy. Of the times missed while no engine was
 // running or the schedule was paused or stopped, only the latest gets a run. Runs may overlap; see ScheduleWith.
 //
 // The schedule is itself a run, with the ID "schedule <name>". To remove a schedule, take it out of the code, and then Terminate and Delete
-// that run. See docs/flow/schedules.md#fixed-schedules.
+// that run. See docs/flow/schedules.md#changing-or-stopping-a-fixed-schedule.
 //
 // Schedule panics if name is invalid, has over 900 bytes or is taken, if a function is nil, or if Run or Drain is in progress.
 func (w *Workflow[In, Out]) Schedule(name string, next func(time.Time) time.Time, in func(time.Time) In) {
@@ -48,7 +48,7 @@ type ScheduleOptions struct {
 	SkipOverlap bool
 	// CatchUp gives a run to each missed time that is at most this old, oldest first. The latest missed time gets a run at any age. With
 	// SkipOverlap, a time waits for the previous run instead of being skipped, until it is older than CatchUp and a later time has passed. See
-	// docs/flow/schedules.md#fixed-schedules.
+	// docs/flow/schedules.md#overlapping-and-missed-runs.
 	CatchUp time.Duration
 }
 

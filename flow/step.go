@@ -39,17 +39,17 @@ type StepOptions struct {
 	IgnoreCancel bool
 	// Interruptible ends the attempt's ctx, with the cause ErrCancelled, when the run is cancelled, times out or is terminated. The engine
 	// still waits for the attempt, and keeps its result. If the interrupted attempt returns any error, the step returns ErrCancelled, so set
-	// the option only if an unfinished attempt needs no undoing. IgnoreCancel turns it off. See docs/flow/cancellation.md#interrupted-steps.
+	// the option only if an unfinished attempt needs no undoing. IgnoreCancel turns it off. See docs/flow/cancellation.md#caveats.
 	Interruptible bool
 	// MayRepeatAfterCrash lets the step return before its checkpoint is stored, so that consecutive steps share one write. After a crash, a
 	// lost lease or a database outage, up to ten such steps of a branch may execute again, possibly with other results. Set it only where that
 	// is harmless, as for reads and computations, and never on a step that needs undoing. In Options.Step, it applies to every Step and Do,
 	// and a step cannot turn it off. Transaction ignores it, and so does a step with a Ticket. See
-	// docs/flow/steps.md#shared-checkpoint-writes.
+	// docs/flow/steps.md#steps-that-may-repeat.
 	MayRepeatAfterCrash bool
 	// Ticket makes each attempt wait for a slot of a Limit, and hold it until the attempt has ended. The wait does not count against Timeout.
 	// The run is blocked if the ticket is invalid, or names a limit that the run or an ancestor has in its StartOptions.Ticket. See
-	// docs/flow/limits.md#slots-and-rates.
+	// docs/flow/limits.md#slots.
 	Ticket Ticket
 }
 
@@ -126,7 +126,7 @@ func Do(c *Context, name string, fn func(context.Context) error, opts ...StepOpt
 // Keep slow work out of fn: the server aborts a transaction after 60 s by default, which blocks the run. A standalone server has no
 // transactions, and also blocks the run. A result that cannot be stored rolls the writes back, and blocks the run as in Step.
 //
-// Returns the errors of Step. See docs/flow/steps.md#contended-transactions.
+// Returns the errors of Step. See docs/flow/steps.md#transactions.
 func Transaction[T any](c *Context, name string, fn func(context.Context) (T, error), opts ...StepOptions) (T, error) {
 	return stepWithResult(c, &step{name: name, isTransaction: true}, fn, opts)
 }

@@ -52,7 +52,7 @@ func (e *Engine) newItem(runID string, i runlog.Item) Item {
 //
 // To reconnect, pass the last Position received. An after of 0 begins at the oldest item that is still stored, and -n begins with the
 // latest n items, so -1 gives the current progress. Neither yields items from before the latest rerun. A reader must handle Item.Discard,
-// which voids the items of a failed attempt. See docs/flow/streams.md#reading-streams.
+// which voids the items of a failed attempt. See docs/flow/streams.md#reading.
 //
 // An error is the last element: ErrNotFound if the run does not exist or is deleted, ErrItemsExpired if the next item is gone, ErrDamaged
 // if stored data cannot be read, or ctx's error. It is ErrInvalid if id is invalid, or ctx has an open transaction or belongs to a step.

@@ -363,7 +363,8 @@ func (a *activation) removeSelectSources(w waitCall) {
 	}
 }
 
-// choose returns the outcome of a Select whose source s is ready.
+// choose returns the outcome of a Select whose source s is ready. The choice outlasts a Resume of a chosen child that has failed, so the
+// parent then waits for that child, and reads no other source meanwhile.
 func (w waitCall) choose(s source) *checkpoint {
 	winner, _ := json.Marshal(s.name()) // strings always encode
 	return &checkpoint{Name: w.name, Kind: runlog.KindResult, Data: payload{JSON: string(winner)}}

@@ -22,7 +22,7 @@ type Spec struct {
 	// Cron is an expression as for Parse, such as "0 7 * * MON-FRI". Zone is a name for time.LoadLocation, such as "Europe/Berlin". The
 	// default is UTC. "Local" is invalid, because it differs between machines.
 	//
-	// An engine that lacks the zone blocks the schedule. See docs/flow/schedules.md#editable-schedules.
+	// An engine that lacks the zone blocks the schedule. See docs/flow/schedules.md#caveats.
 	Cron, Zone string
 	// SkipOverlap skips and logs a time if the schedule's previous run is unfinished when the new run would start. A deleted run counts as
 	// finished. A schedule that is set again after Delete or a cancellation has no previous run.
@@ -62,7 +62,7 @@ const maxNameBytes = 400
 // edits, only the latest gets a run.
 //
 // Each schedule is itself a run, "cron <name>/<ID>". Cancelling or terminating that run deletes the schedule. See
-// docs/flow/schedules.md#editable-schedules.
+// docs/flow/schedules.md#schedules-that-users-edit.
 //
 // Register panics if name is invalid or taken, has a "/" or over 400 bytes, if w is not registered in e, or if Run or Drain is in progress.
 func Register[In, Out any](
@@ -100,7 +100,7 @@ func Register[In, Out any](
 // open transaction in ctx. It does not end an operator's pause.
 //
 // spec governs the times after the call, by Config.Clock. The previous spec governs all earlier times, even if their runs start late.
-// Setting the same spec again neither adds nor loses a run. See docs/flow/schedules.md#editable-schedules.
+// Setting the same spec again neither adds nor loses a run. See docs/flow/schedules.md#schedules-that-users-edit.
 //
 // Returns ErrInvalid if id or spec is invalid, and ErrExists if a run of another workflow has the ID of the schedule's own run.
 // Returns flow.ErrTooManySignals if 1,000 edits of the schedule are waiting for an engine. After ErrUnknownOutcome, repeat the call.
