@@ -1,5 +1,5 @@
 /*
- * A model of one key queue of package outbox, for the model checker Spin. docs/design.md says what it leaves out.
+ * A model of one key queue of package outbox, for the model checker Spin. doc.go says what it leaves out.
  *
  * A claim may admit a delivery only if each earlier one was durably finished at some time since the claim took its lease, and
  * if no other handler has an unexpired lease. admit asserts both. These macros configure the model:

@@ -9,7 +9,8 @@ import (
 
 // A commit can pass metadata, such as a trace context, to the handlers of its entries. Events and spawns store the metadata in
 // their "carried" field. A timer's metadata is in the separate field timers_carried, because the Python library harel requires the
-// timer's own value to be a number.
+// timer's own value to be a number. The metadata is JSON text, because its keys may contain dots and dollar signs. A commit leaves it out
+// if the document has no space for it.
 //
 // When harel reschedules a timer, it leaves the old metadata in place. The handler would then get the trace context of the previous timer.
 // So the metadata includes the timer's fire time, and is ignored if that time does not match.

@@ -2,6 +2,12 @@ package document
 
 import "go.mongodb.org/mongo-driver/v2/bson"
 
+// The counters collection has one counter for each of SequencedKinds, whose _id is the kind's Name:
+//   - n is the last number taken.
+//   - by identifies the last reservation of numbers in advance; see sequence.Counter.
+//   - block_above and block_last are the bounds of the latest block; see TakeBlockUpdate.
+//   - floor invalidates the ranges that end at or below it.
+
 // minRestoreStep is the smallest amount by which an operator raises a counter after restoring a backup.
 const minRestoreStep = 1_000_000
 

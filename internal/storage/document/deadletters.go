@@ -10,6 +10,9 @@ import (
 
 // Dead letters are stored in the document's dead array. dead_at is the time at which the array became
 // non-empty. It is absent if there are no dead letters, which keeps the partial index small.
+//
+// A dead letter is {kind, cause, attempts, at}. An event or spawn adds seq and entry, and a timer adds path, fire_at and perhaps carried.
+// A malformed entry instead adds damaged: true, field and the original value. Bury explains the optional in_flight.
 
 // BuryParams describes why, and by whom, an entry is dead-lettered.
 type BuryParams struct {

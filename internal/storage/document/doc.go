@@ -7,7 +7,7 @@
 //
 // [Rules] holds the store's settings and builds most updates. [Query] describes a find command, and [Reader] decodes a result. Most
 // unexported helpers build aggregation expressions, which the server evaluates. Times are Unix seconds, as stored.
-// docs/storage-format.md lists the stored fields.
+// docs/storage-format.md describes the fields that other programs may use, and names the file that defines each of the others.
 //
 // The comments use these terms:
 //   - An entry is a pending event, timer or spawn (a request to create a child execution).

@@ -13,6 +13,17 @@ import (
 //
 // FinalID enforces MaxAttempts after a crash. If the lease expires during an entry's last attempt, the next relay dead-letters that
 // entry, even if another entry has since become first and restarted the attempt count.
+//
+// readLease has the stored names of these fields. Every member of the subdocument is optional, and it can also have these:
+//   - revoked_until: the original end of a lease that Interrupt has revoked.
+//   - due: the due_at to restore if a queued lease is released.
+//   - carry and round: what the next holder delivers; see lease_yield.go.
+//   - acked_timers: {stored key: true} for the timers that this holder has acked; see ackedTimersField.
+//   - running_since: the start of a long-running attempt.
+//   - passed, timer and timer_was_last: the separate retry states of an event and a timer; see lease_split.go.
+//   - steps: a workflow run's slow steps in progress; see publishedAttempts in package runquery.
+//
+// Once a commit has acked the entry, head is idMatchingNoEntry, or absent with Rules.CountsEveryAttempt.
 type Lease struct {
 	Token        string  // empty if the lease has no holder; Until may then be the end of a backoff
 	Until        float64 // expiry time

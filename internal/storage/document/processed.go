@@ -31,7 +31,7 @@ type MovedIDs struct {
 	// Token is part of each moved ID's _id, so that a later execution with the same ID does not inherit them. It is stored before any ID
 	// is copied, and never changes. So the IDs of a token that its execution lacks can be deleted.
 	Token     bson.ObjectID
-	Count     int64
+	Count     int64 // the number of IDs that have moved
 	CheckedAt int64 // version at which the list's length was last checked
 }
 
@@ -221,6 +221,7 @@ func MovedIDsBetween(token bson.ObjectID, first, last any) bson.D {
 }
 
 // TokenRecordID returns the _id of a document in the counters collection, through which the moved IDs of a deleted execution are found.
+// The document exists if the token may have moved IDs, and its only other field, moves, counts the writes to it.
 func TokenRecordID(executionID string, token any) bson.D {
 	return bson.D{e("execution", executionID), e("token", token)}
 }

@@ -12,6 +12,9 @@ import (
 // SeqRange is a range of sequence numbers of one kind that is reserved for an execution. It starts above the highest
 // number that the execution has used, and ends at Last. Any process may use these numbers for the execution without
 // writing to a counter. The zero value means that no range is stored.
+//
+// The field seq_hi has the highest numbers that the execution has used, as {outbox?, spawn?}. A range is stored beside its kind's number,
+// under rangeKey, as {last, check}.
 type SeqRange struct {
 	Last int64 // 0 if the execution has no usable range
 	// Interrupted is true if a writer that ignores ranges, such as the Python library harel, may have used a number that seq_hi does

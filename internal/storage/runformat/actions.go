@@ -26,10 +26,10 @@ const (
 type Undoing struct {
 	ValidIn   bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	Steps     []string      `json:"steps"`    // the actions to undo, oldest first
-	Status    string        `json:"status"`
+	Status    string        `json:"status"`   // with Error and Result, the run's outcome once the actions are undone
 	Error     string        `json:"error,omitempty"`
 	Result    Payload       `json:"result,omitzero"`
-	SawCancel bool          `json:"saw_cancel,omitempty"`
+	SawCancel bool          `json:"saw_cancel,omitempty"` // the function had received ErrCancelled
 }
 
 // IsUndoing reports whether the run has decided to undo actions. Its workflow function is then never called again. Callers must

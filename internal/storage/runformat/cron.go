@@ -6,7 +6,10 @@ import (
 	"time"
 )
 
-// This file defines the run that holds a schedule of cron.Register. See docs/storage-format.md#editable-schedules.
+// This file defines the run that holds a schedule of cron.Register. Its input and its signals are JSON even with a custom codec.
+//
+// If CronState.Due is set, a generation first calls "step start", whose result is true if the scheduled run was started. It then waits in
+// "select next", and calls ContinueAsNew. That commit removes the edits that the new input includes, so no checkpoint holds an edit.
 
 const (
 	// CronPrefix begins the run's workflow, "cron NAME", and its ID, "cron NAME/ID".
@@ -45,15 +48,15 @@ type CronEdit struct {
 
 // CronState is the input of each generation of a schedule's run.
 type CronState struct {
-	Format int `json:"cron_format"` // distinguishes the run from an ordinary workflow with a similar name
-	CronSpec
-	After   time.Time `json:"after,omitzero"`    // the times up to this one are handled; zero before the first edit
-	Next    time.Time `json:"next,omitzero"`     // stored, so that engines with different time zone data agree on it
-	Due     time.Time `json:"due,omitzero"`      // this generation starts the run for this time
-	LastRun time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
+	Format   int       `json:"cron_format"` // distinguishes the run from an ordinary workflow with a similar name
+	CronSpec           // zero before the first edit and after a deletion
+	After    time.Time `json:"after,omitzero"`    // the times up to this one are handled; zero before the first edit
+	Next     time.Time `json:"next,omitzero"`     // stored, so that engines with different time zone data agree on it
+	Due      time.Time `json:"due,omitzero"`      // this generation starts the run for this time
+	LastRun  time.Time `json:"last_run,omitzero"` // the time of the latest run that an earlier generation has started
 
-	// AfterLocal is the local wall-clock time up to which the scheduled times are handled, stored as if it were UTC. It is zero if the
-	// cron expression matches every hour, and in older states.
+	// AfterLocal is the local wall-clock time up to which the scheduled times are handled, stored as if it were UTC. Next stands for
+	// the first matching wall-clock time after it. It is zero if the cron expression matches every hour, and in older states.
 	AfterLocal time.Time `json:"after_local,omitzero"`
 }
 

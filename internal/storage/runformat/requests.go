@@ -6,6 +6,7 @@ import (
 )
 
 // Request records a signal from flow.Engine.Ask. Once the request is answered, it also holds the reply, or the reason why there is none.
+// Name and Key together identify it.
 type Request struct {
 	Key        string         `json:"key"`
 	Name       string         `json:"name"`

@@ -10,7 +10,7 @@ import (
 type Rewind struct {
 	ValidIn bson.ObjectID `json:"valid_in"` // the generation in which this value applies; see FirstOptions
 	At      time.Time     `json:"at"`
-	From    string        `json:"from"`
+	From    string        `json:"from"`             // the call from which the run repeats
 	Except  []string      `json:"except,omitempty"` // sorted
 	// Earlier lists the generations that rewinds have replaced, oldest first. A child that a rewind has kept still names one of them
 	// in its ParentLink.
@@ -18,8 +18,8 @@ type Rewind struct {
 	KeysIn  bson.ObjectID   `json:"keys_in,omitzero"` // equals ValidIn if the copied checkpoints record their idempotency keys
 	// NextSeq is the lowest seq of a checkpoint that is newer than the rewind. It is absent in older runs.
 	NextSeq int `json:"next_seq,omitempty"`
-	// Dropped has the calls that this rewind or an earlier one has dropped, each with the NextSeq of that rewind. Its keys are short hashes
-	// of their names, because a rewind may drop thousands of long names. It is absent in older runs.
+	// Dropped has the calls that this rewind or an earlier one has dropped, each with the NextSeq of that rewind. Each key is the shortHash
+	// of a name, because a rewind may drop thousands of long names. It is absent in older runs.
 	Dropped map[string]int `json:"dropped,omitempty"`
 }
 

@@ -3,8 +3,10 @@
 //
 //	signals := runformat.Parse(data).AwaitedSignals()
 //
-// docs/storage-format.md#the-run describes the fields. Their order here is their order in the stored JSON, on which the patterns in
-// patterns.go depend. The comments use these terms, and name functions of package flow:
+// These types define the format. The snapshot is JSON even with a custom codec, so times are in RFC 3339, durations in nanoseconds, and
+// bytes in base64. The order of the fields here is their order in the stored JSON, on which the patterns in patterns.go depend.
+//
+// The comments use these terms, and name functions of package flow:
 //   - A call is a step, a sleep or another wait of the workflow function. A checkpoint stores the outcome of one call.
 //   - An activation is one execution of the workflow function by an engine, until the run is suspended or finished.
 //   - A generation is a part of a run's life with its own checkpoints. A start, Rerun, Rewind, Redo or ContinueAsNew begins a new one.
@@ -21,7 +23,8 @@ import (
 )
 
 // The statuses of a run. A RUNNING run has exactly one wake event and no timer. A WAITING or RETRYING run is
-// suspended: it has no event, and a timer at its earliest deadline. A finished child has a notify event.
+// suspended: it has no event, and a wake timer at its earliest deadline, if it has one. A finished child has a notify event until its
+// parent has the result. After Terminate, a run may have a Family event.
 const (
 	Running   = "RUNNING"
 	Waiting   = "WAITING"
@@ -49,39 +52,42 @@ func QueuePrefix(queue string) string {
 // State holds the fields of a run's snapshot that follow mongostore.Header. Unexported names in its comments are functions of package flow.
 //
 // A signal whose payload did not decode moves from Signals to DroppedSignals if it is a request. Engine.DiscardSignals moves
-// signals there too.
+// signals there too. A dropped signal has no payload. In an older run, it may also be an unreadable signal that is no request.
 //
 // A run is clean if every attempt that has begun has a stored outcome. Only then may a cancellation skip the run's next step. A run
 // is clean while CleanVersion equals its version. A suspended run that is not blocked is normally clean too; see isClean.
+//
+// Older runs may hold these members, which are neither read nor written. Never reuse their names: keep_periods, unreached_payments,
+// extra_call_in and published_after in the run, ended in cancel_receipt, reached_at and added in a call, and superseded in a signal.
 type State struct {
 	GenerationState
-	StartedAt      time.Time         `json:"started_at,omitzero"` // zero in older runs
+	StartedAt      time.Time         `json:"started_at,omitzero"` // of the start or the latest rerun; zero in older runs, see startedAt
 	Result         Payload           `json:"result,omitzero"`
-	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first
+	Signals        []Signal          `json:"signals,omitempty"`         // unread, oldest first, but SupplySignal puts its signal ahead
 	DroppedSignals []Signal          `json:"dropped_signals,omitempty"` // the latest ones; see dropSignal
-	LastSignal     int64             `json:"last_signal,omitempty"`
-	Cancel         bool              `json:"cancel,omitempty"`
-	Wakeups        int64             `json:"wakeups,omitempty"`        // raised to keep an activation from suspending the run
-	RetryRequests  int64             `json:"retry_requests,omitempty"` // raised by Resume to end an activation's backoffs
+	LastSignal     int64             `json:"last_signal,omitempty"`     // the highest Signal.Number so far
+	Cancel         bool              `json:"cancel,omitempty"`          // a cancellation has been requested
+	Wakeups        int64             `json:"wakeups,omitempty"`         // raised to keep an activation from suspending the run
+	RetryRequests  int64             `json:"retry_requests,omitempty"`  // raised by Resume to end an activation's backoffs
 	Stream         Stream            `json:"stream,omitzero"`
 	Labels         map[string]string `json:"labels,omitempty"`
-	Carried        map[string]string `json:"carried,omitempty"`
+	Carried        map[string]string `json:"carried,omitempty"` // from Config.Carry, at the start
 	Parent         ParentLink        `json:"parent,omitzero"`
 	CleanVersion   int64             `json:"clean_version,omitempty"`   // the latest version at which the run was marked clean
 	BusyPeriods    []Period          `json:"busy_periods,omitempty"`    // when engines were too busy to start a schedule's runs
-	ChosenTime     time.Time         `json:"chosen_time,omitzero"`      // the scheduled time of a schedule's newest run
-	Zone           PlanZone          `json:"zone,omitzero"`             // of a fixed schedule's last and next time
+	ChosenTime     time.Time         `json:"chosen_time,omitzero"`      // of a schedule's newest run, with SkipOverlap or a Zone; see choose
+	Zone           PlanZone          `json:"zone,omitzero"`             // of a fixed schedule's last and next time; zero for UTC
 	Ticket         Ticket            `json:"ticket,omitzero"`           // from StartOptions
 	Tickets        []IssuedTicket    `json:"tickets,omitzero"`          // not nil once the run has had a ticket
 	AncestorLimits []string          `json:"ancestor_limits,omitempty"` // "queue/limit" for each slot that an ancestor holds
-	Restarts       int64             `json:"restarts,omitempty"`        // counts reruns, redos and ContinueAsNew
+	Restarts       int64             `json:"restarts,omitempty"`        // counts reruns, ContinueAsNew, and redos that began the run again
 	StartAt        time.Time         `json:"start_at,omitzero"`         // the end of the run's delay
 	Timeout        time.Duration     `json:"timeout,omitempty"`         // from StartOptions
 	Deadline       time.Time         `json:"deadline,omitzero"`         // zero until the run may begin
 	TimedOut       bool              `json:"timed_out,omitempty"`       // a deadline has set Cancel
 	HasOldTickets  bool              `json:"has_old_tickets,omitempty"` // Tickets still belongs to the run that Rerun replaced
 	FirstOptions   FirstOptions      `json:"first_options,omitzero"`    // the options with which the run began
-	FirstInput     Payload           `json:"first_input,omitzero"`      // zero until ContinueAsNew; FirstOptions.ValidIn applies
+	FirstInput     Payload           `json:"first_input,omitzero"`      // the original input, once ContinueAsNew has replaced it
 	CancelReceipt  CancelReceipt     `json:"cancel_receipt,omitzero"`
 	Workflows      []string          `json:"workflows,omitempty"` // each that the ID has had, in order of first use; empty if only one
 
@@ -92,11 +98,13 @@ type State struct {
 	Exceptions Exceptions   `json:"exceptions,omitzero"` // read it with CurrentExceptions
 	Redone     Redo         `json:"redone,omitzero"`     // read it with CurrentRedo
 
-	EndedPeriods []EndedPeriod   `json:"ended_periods,omitempty"` // oldest first
-	Orphans      []bson.ObjectID `json:"orphans,omitempty"`       // dropped generations whose documents may still exist
+	EndedPeriods []EndedPeriod `json:"ended_periods,omitempty"` // oldest first
+	// Orphans lists the dropped generations whose documents may still exist. The next activation deletes them, and so does Erase.
+	Orphans []bson.ObjectID `json:"orphans,omitempty"`
 }
 
-// FirstOptions holds the original values of the StartOptions that can change during a run.
+// FirstOptions holds the original values of the StartOptions that can change during a run. Its ValidIn also applies to
+// State.FirstInput. A DONE run drops both if its result needs the space, and an older DONE run lacks FirstInput.
 type FirstOptions struct {
 	// ValidIn is the generation in which this value applies. An older run that was continued or replaced may still have the value of a former
 	// generation.
@@ -112,15 +120,15 @@ type FirstOptions struct {
 // Some fields can be set although they do not apply. FailedIn remains after Resume, and Failure applies only while the run is
 // FAILED. A stopped schedule keeps its sleeps in Calls. Conversely, Terminate makes a run FAILED without setting FailedIn.
 type GenerationState struct {
-	Generation        bson.ObjectID        `json:"generation"`
-	Input             Payload              `json:"input"`
+	Generation        bson.ObjectID        `json:"generation"`                 // its time is when it began; Rewind dates it an hour ahead
+	Input             Payload              `json:"input"`                      // empty after an interrupted Erase
 	InheritedCancel   bool                 `json:"inherited_cancel,omitempty"` // the generation began cancelled
 	Calls             map[string]CallState `json:"calls,omitempty"`            // by checkpoint name
-	Blocked           CallState            `json:"blocked,omitzero"`
-	FailedSteps       []string             `json:"failed_steps,omitempty"` // the steps that Resume would retry
-	Resumes           map[string]int       `json:"resumes,omitempty"`      // by step name
+	Blocked           CallState            `json:"blocked,omitzero"`           // the retry state of a run that a bug blocks
+	FailedSteps       []string             `json:"failed_steps,omitempty"`     // the steps that Resume would retry; see NoStep and Failure
+	Resumes           map[string]int       `json:"resumes,omitempty"`          // how often Resume has retried each step, by name
 	Failure           Failure              `json:"failure,omitzero"`
-	ResumedChildren   map[string]int       `json:"resumed_children,omitempty"`   // by run ID
+	ResumedChildren   map[string]int       `json:"resumed_children,omitempty"`   // the same for each child, by run ID
 	ChildQueues       []string             `json:"child_queues,omitempty"`       // the queues in which the run may have attached children
 	ChildrenCancelled bool                 `json:"children_cancelled,omitempty"` // the run's cancellation has reached those children
 	// ChildrenAbandoned means that the run's failure has cancelled attached children, so the run cannot be resumed.
@@ -142,7 +150,7 @@ type GenerationState struct {
 	Accepted       Accepted      `json:"accepted,omitzero"`    // read it with CurrentAccepted
 	// CancelledAfterTimeout means that Cancel was called when the run had already timed out, which leaves no other trace.
 	CancelledAfterTimeout bool `json:"cancelled_after_timeout,omitempty"`
-	// LastCheckpoint is the document of a DONE run's last checkpoint, if the final commit has stored it. Read it with runlog.Store.Read.
+	// LastCheckpoint is the BSON of a DONE run's last checkpoint, if the final commit has stored it. Read it with runlog.Store.Read.
 	LastCheckpoint []byte `json:"last_checkpoint,omitempty"`
 }
 
@@ -178,17 +186,17 @@ type MapState struct {
 
 // CallState is the state of a call that has no checkpoint yet. It is kept even if a replay does not reach the call.
 type CallState struct {
-	Since       time.Time `json:"since,omitzero"`
-	Until       time.Time `json:"until,omitzero"` // the deadline of a wait, or the end of a backoff
-	Attempts    int       `json:"attempts,omitempty"`
-	Postponed   int       `json:"postponed,omitempty"` // tries postponed by a lasting write conflict; not included in Attempts
-	Error       string    `json:"error,omitempty"`
-	FailedAt    time.Time `json:"failed_at,omitzero"` // the end of the first failed attempt
-	Signal      string    `json:"signal,omitempty"`
+	Since       time.Time `json:"since,omitzero"`        // when the call was first reached
+	Until       time.Time `json:"until,omitzero"`        // the deadline of a wait, or the end of a backoff
+	Attempts    int       `json:"attempts,omitempty"`    // the number of failed attempts
+	Postponed   int       `json:"postponed,omitempty"`   // tries postponed by a lasting write conflict; not included in Attempts
+	Error       string    `json:"error,omitempty"`       // of the last failed attempt
+	FailedAt    time.Time `json:"failed_at,omitzero"`    // the end of the first failed attempt
+	Signal      string    `json:"signal,omitempty"`      // the name of the awaited signal
 	Cancelled   bool      `json:"cancelled,omitempty"`   // no process may attempt the step
 	Pending     bool      `json:"pending,omitempty"`     // the latest activation stopped at this call
 	Interrupted bool      `json:"interrupted,omitempty"` // the step may have an attempt without a stored outcome
-	MayRepeat   bool      `json:"must_finish,omitempty"` // Resume has allowed a step with MustResolve to execute again
+	MayRepeat   bool      `json:"must_finish,omitempty"` // Resume has allowed further attempts; ignored without MustResolve
 	Select      string    `json:"select,omitempty"`      // the name of the Select call for which Signal is one source
 	// Sources lists the sources with which a Select began to wait, and may be absent in an older run. It is the text of a JSON array,
 	// because a slice would keep CallState from being compared with ==.
@@ -202,10 +210,11 @@ type CallState struct {
 
 // Origin says where the workflow function has made a call.
 type Origin struct {
-	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch; absent in older runs
-	MapName    string `json:"map,omitempty"`    // the name of the innermost Map around the call, or empty
+	Branch     string `json:"branch,omitempty"` // "<call>.<branch>/" for each enclosing branch, counted from 0; absent in older runs
+	MapName    string `json:"map,omitempty"`    // the checkpoint name of the innermost Map around the call, or empty
 	BegunItems int    `json:"begun,omitempty"`  // how many items of that Map had begun
-	// Item has a short hash of the item of each enclosing Map or ForEach, outermost first. It is absent in older runs.
+	// Item has the shortHash of the item of each enclosing Map or ForEach, outermost first and without a separator. It is absent in older
+	// runs.
 	Item string `json:"item,omitempty"`
 }
 
@@ -217,7 +226,7 @@ type ParentLink struct {
 	StartedAt  time.Time     `json:"started_at"`
 	Resumes    int           `json:"resumes,omitempty"`  // how often the parent has resumed this child
 	Restarts   int64         `json:"restarts,omitempty"` // the parent's State.Restarts; see isLeftover
-	// The other fields are set only for a child of StartChild.
+	// The other fields are set only for an attached child.
 	Attached    bool      `json:"attached,omitempty"`
 	Compensates bool      `json:"compensates,omitempty"` // the parent's end cancels the child, but the parent's cancellation does not
 	Deadline    time.Time `json:"deadline,omitzero"`     // the parent's deadline
@@ -236,7 +245,7 @@ type Family struct {
 type Payload struct {
 	JSON   string `json:"json,omitempty"`
 	Binary []byte `json:"binary,omitzero"`   // the output of a custom Config.Codec; not nil even if empty
-	IsJSON bool   `json:"is_json,omitempty"` // Binary is packed JSON text instead; see flow/payload.go
+	IsJSON bool   `json:"is_json,omitempty"` // Binary is JSON text instead, as in a nearly full run; see packPayloads
 }
 
 // Size returns the bytes that count against a limit. It omits the leading white space that codec.MarkIntegers adds.
@@ -253,8 +262,10 @@ type Signal struct {
 	// AfterCancel means that the signal arrived when the run was already cancelled, so Starts still applies. Cancel clears Starts in the
 	// signals before it, but in an older run they may still have it. Without this field, such a signal would restart a cancelled run.
 	AfterCancel bool `json:"after_cancel,omitempty"`
-	Backdated   bool `json:"backdated,omitempty"` // an operator has set At
-	Excused     bool `json:"excused,omitempty"`   // it holds no wait even if unexpected; set by SupplySignal and Redo
+	Backdated   bool `json:"backdated,omitempty"` // an operator has set At, by backdating or supplying the signal
+	// Excused means that the signal holds no wait although its name is unexpected. Either SupplySignal has supplied another signal, or the
+	// run awaited this one before a Redo.
+	Excused bool `json:"excused,omitempty"`
 }
 
 // FailedCall is a step or a child that has failed and is not being retried.
