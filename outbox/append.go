@@ -41,7 +41,7 @@ const (
 //
 // Returns an error that matches both ErrTooLarge and ErrInvalid if an event exceeds 16 MiB minus 64 KiB, or if handlers
 // added by later calls use up those 64 KiB. Returns ErrNoTransactions on a standalone server. Any other error can abort the
-// transaction. See docs/outbox/publishing.md#appending.
+// transaction.
 func (s *Store) Append(ctx context.Context, msgs ...Message) error {
 	return s.appendMessages(ctx, msgs, appendOptions{})
 }

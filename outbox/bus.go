@@ -23,7 +23,7 @@ import (
 type BusConfig struct {
 	// LeaseFor is how long a worker's exclusive right to a delivery lasts without renewal, and thus how long a crashed process
 	// delays its deliveries. The bus renews its leases automatically. The default is 30 s; it must be between 100 ms and one
-	// year. See docs/outbox/handlers.md#leases.
+	// year. See docs/workers.md#leases.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between polls for due deliveries. The default is 1 s.
 	PollEvery time.Duration

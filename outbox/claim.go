@@ -49,8 +49,6 @@ const (
 // Returns ErrInvalid if opts is invalid or ctx has an open transaction. If a command fails or times out before any delivery
 // is claimed, Claim returns that error and no deliveries. A claim also times out, and releases its leases, if it has held them for
 // three quarters of opts.LeaseFor and at least a second.
-//
-// See docs/outbox/publishing.md#claiming.
 func (s *Store) Claim(ctx context.Context, opts ClaimOptions) ([]*Delivery, error) {
 	if err := opts.validate(); err != nil {
 		return nil, err

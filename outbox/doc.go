@@ -52,5 +52,5 @@
 //   - [Bus.Forward] publishes the events that executions of package mongostore emit.
 //   - [Store.Append], [Store.Claim] and [Store.Complete] publish and deliver without a [Bus].
 //
-// See docs/outbox.md for a tutorial, docs/outbox/publishing.md for details, and docs/maximum-sizes.md#outbox for limits.
+// See docs/outbox.md for a tutorial, docs/outbox/ for details, and docs/maximum-sizes.md#outbox for limits.
 package outbox

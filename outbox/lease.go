@@ -17,7 +17,7 @@ import (
 
 // Extend renews d's lease for the given duration, counted from now, and updates d.Until. It never shortens a lease. An
 // expired lease is also renewed, unless another worker has since claimed this delivery or any other with the same handler
-// and key. See docs/outbox/handlers.md#leases.
+// and key.
 //
 // Returns ErrLeaseLost if the token does not hold the lease. Returns ErrInvalid if d has no ID or token, the duration is
 // not positive or exceeds one year, or ctx has an open transaction.

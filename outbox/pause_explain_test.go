@@ -43,7 +43,7 @@ func (b *bundle) examined(t testing.TB, sent *mongotest.Commands) (keys, docs in
 	return keys, docs
 }
 
-// With -v, this test logs the figures of docs/outbox/handlers.md#pausing-a-handler.
+// With -v, this test logs the time of each call, and the keys and documents that it examines.
 func TestPauseCostsTheSameForAnyBacklog(t *testing.T) {
 	t.Parallel()
 	mongotest.SkipIfShort(t, "stores many documents")

@@ -20,7 +20,7 @@ import (
 //   - an existing index conflicts with a required one; or
 //   - deliveries is sharded by anything but key alone, or events or keys by anything but _id alone.
 //
-// Setup does not shard anything; see Shard. For details, see docs/outbox/publishing.md#setup.
+// Setup does not shard anything; see Shard. For details, see docs/operations.md#setup.
 func (s *Store) Setup(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {

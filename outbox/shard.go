@@ -17,7 +17,7 @@ import (
 // collection is already sharded by another key, or it has a unique index that does not start with the field of its shard
 // key. Also returns the errors of Setup.
 //
-// See docs/sharding.md#sharded-clusters.
+// See docs/sharding.md.
 func (s *Store) Shard(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err == nil {
