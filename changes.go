@@ -55,6 +55,8 @@ type Changes struct {
 	secondEventID string // see flowSupport.AddSecondEventID
 }
 
+// Events are not tied to Go types, because the store must hold the events of any engine that is built on it.
+
 // Emit is an event for another execution or an external system.
 type Emit struct {
 	// TargetID is the ID of the receiving execution, or empty if there is none.

@@ -23,6 +23,8 @@ const (
 	defaultOutcomeTimeout  = 2 * time.Second
 )
 
+// Settings are a plain struct, not functional options, so that a program can fill them step by step, and a test can compare them.
+
 // Config configures a Store. Database is required, and every other field has a default. New rejects an invalid field
 // with a *ValidationError that names it.
 //

@@ -54,6 +54,6 @@
 //
 // # Manual
 //
-// docs/store.md is the tutorial. docs/store/commits.md and docs/maximum-sizes.md have the rare cases and the limits.
-// docs/store/relay.md covers delivery, with or without a relay, and docs/workers.md#timing its timing.
+// docs/store.md is the tutorial. docs/store/commits.md and docs/maximum-sizes.md have the caveats and the limits.
+// docs/store/relay.md covers delivery, and docs/workers.md retries, crashes and stopping.
 package mongostore

@@ -19,6 +19,8 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
+// Reads fill a pointer instead of taking a type parameter, because that is the MongoDB driver's own style.
+
 // Load reads execution id into exe in one round trip, joining any session in ctx. If the document exists, Load first
 // resets all of exe, including unexported fields but not locks. exe remembers the loaded JSON, so that the next Commit
 // can keep JSON fields that its Go type lacks.

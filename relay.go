@@ -57,12 +57,12 @@ type Handlers struct {
 // RelayConfig configures a [Relay]. The zero value of a field selects its default. Negative values are invalid unless
 // the field says otherwise.
 //
-// Most programs set only Workers and StopTimeout. See docs/store/relay.md for tuning.
+// Most programs set only Workers and StopTimeout. See docs/workers.md.
 type RelayConfig struct {
 	// Workers is the number of executions served concurrently. The default is 4, the maximum 10,000.
 	Workers int
 	// Batch is the maximum number of executions that the relay claims at once, up to 10,000. By default it adapts to the
-	// load, up to 200. See docs/workers.md#leases.
+	// load, up to 200.
 	Batch int
 	// Definitions, if not empty, limits the relay to executions with one of these DefinitionIDs. For an event, the
 	// sender's ID decides, not the target's. The list may have at most 100 IDs, and requires Config.ClaimByDefinition. See
@@ -89,7 +89,7 @@ type RelayConfig struct {
 	GiveUpAfter time.Duration
 	// LeaseFor is how long a lease lasts, and thus about how long the work of a crashed process waits. Handlers may run
 	// longer, because the relay renews its leases. The clocks of two processes may differ by up to LeaseFor/4. The default
-	// is 30 s; the valid range is 100 ms to one year. See docs/workers.md#slow-handlers.
+	// is 30 s; the valid range is 100 ms to one year. See docs/workers.md#leases.
 	LeaseFor time.Duration
 	// PollEvery is the maximum interval between queries for due work. The default is 5 s while the relay can receive
 	// notifications of new work from other processes, and 1 s otherwise. See docs/workers.md#notifications.
@@ -152,7 +152,7 @@ type RelayEvent struct {
 // delivers its spawns, then its events, then its due timers, one at a time. Spawns and events each arrive in commit
 // order, although a duplicate can arrive later. If the process dies, the lease expires and another relay takes over.
 //
-// Across executions, the order is only approximate; see docs/workers.md#timing.
+// Across executions, the order is only approximate.
 type Relay struct {
 	store                      *Store
 	handlers                   Handlers

@@ -1,6 +1,6 @@
 // Package runner schedules deliveries for mongostore.Relay and outbox.Bus. It claims leases on due work,
 // hands the work to a pool of workers, and renews the leases meanwhile. policy.go makes the scheduling
-// decisions, and the other files carry them out. docs/store/relay.md describes the resulting behaviour.
+// decisions, and the other files carry them out. docs/workers.md describes the resulting behaviour.
 package runner
 
 import (
