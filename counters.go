@@ -265,7 +265,7 @@ func (c *sequenceCounters) raiseCounter(ctx context.Context, kind document.Kind,
 //
 // Returns ErrInvalid if ctx has an open transaction. After any other error, call it again.
 //
-// See docs/backups.md#restoring-a-backup for the whole procedure, and docs/backups.md#counters-after-a-restore.
+// See docs/backups.md#restoring-a-backup for the whole procedure.
 func (s *Store) AfterRestore(ctx context.Context) error {
 	ctx, err := rejectTransaction(ctx)
 	if err != nil {

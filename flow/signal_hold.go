@@ -15,6 +15,9 @@ import (
 
 // An unread signal holds a wait if it has the wait's name but cannot be read, or if the wait would end while the signal's name is
 // unexpected. The wait's branch parks, and the run is blocked once no other branch works.
+//
+// A misspelt signal and one that the workflow never reads leave the same stored run, so only the workflow's author can tell them apart. A
+// timeout could refund a shipped order, which cannot be taken back. So the wait is held unless the author has listed the name.
 
 // signalState is what an activation has learned about unread signals. activation.stateMu guards its fields.
 type signalState struct {

@@ -14,6 +14,9 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
+// A workflow answers requests only where it calls Answer. A handler in the background could change the function's variables at a different
+// moment in each replay, which would make the function nondeterministic.
+
 // SetState publishes v as the run's state, for Engine.State. It encodes v at once, and writes nothing. Once the function returns, or
 // reaches a step or wait without a checkpoint, the run's next commit stores the state. A run that keeps executing commits it within half a
 // second. ContinueAsNew keeps the state, and a rerun clears it.

@@ -115,6 +115,8 @@ func (a *activation) missedCalls(d dryRun, calls []string) []string {
 
 // checkStoredCalls makes a dry run, and sets a.check. A check during the real replay would come too late: by the time it found a missed
 // call, the changed code could already have begun a step, or stored a Keep.
+//
+// The check is needed even if this engine executed the run last, because a feature flag can rename a call just as a deploy does.
 func (a *activation) checkStoredCalls() error {
 	r := a.initial
 	if r.IsUndoing() || runformat.IsSchedule(r.ID, r.DefinitionID) {

@@ -92,6 +92,13 @@ const (
 //
 // Each delivery is a separate document, so a publisher's transaction locks no document that a worker writes. If a key's
 // deliveries shared one document, a slow publisher would block the workers of that key.
+//
+// decodeDelivery has the stored names. token remains after the worker has finished. Some fields exist only in some states, so that the
+// partial indexes on them stay small:
+//   - due_at while the delivery is pending or processing, and then also active_lane if it has a key.
+//   - waiting_lane while it is waiting, and suspect_since until an active delivery has been seen ahead of it; see repair.go.
+//   - stuck_at while it is pending or processing, once it has been retried or is long-running; see stuck.go, also for running_since.
+//   - finished_at while it is completed or dead.
 type storedDelivery struct {
 	id, handlerID, eventID, eventType, orderingKey, status, leaseToken, lastError, keyQueueName string
 

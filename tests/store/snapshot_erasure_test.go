@@ -11,7 +11,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// These tests belong to the topic Lossless: Changes.ReplaceSnapshot, and the steps in docs/store/snapshots.md.
+// These tests belong to the topic Lossless: Changes.ReplaceSnapshot, and the steps in docs/erasing.md#executions.
 
 // cardless is an execution type whose Card field is no longer stored.
 type cardless struct {

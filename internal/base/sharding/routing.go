@@ -1,5 +1,5 @@
 // Package sharding holds everything that the stores do differently behind a router (mongos). A store chooses
-// its Routing once, from the server's hello reply. docs/design.md#sharded-clusters gives the main reasons.
+// its Routing once, from the server's hello reply.
 package sharding
 
 import (

@@ -24,7 +24,7 @@ const (
 	statusUndeclared = "UNDECLARED" // the limit has no quotas, because Repair could not recover them
 )
 
-// limitState is the stored state of one limit. docs/storage-format.md#the-limit describes the fields.
+// limitState is the stored state of one limit. It is the snapshot of an execution whose ID is the limit's name.
 type limitState struct {
 	mongostore.Header
 	Declared  *Quotas                       `json:"declared,omitempty"`  // while it is nil, no ticket is admitted
@@ -32,9 +32,9 @@ type limitState struct {
 	Holders   []holder                      `json:"holders,omitempty"`
 	Starts    startCountsByTime             `json:"starts,omitempty"`
 	KeyStarts map[string]startCountsByTime  `json:"key_starts,omitempty"`
-	Rounds    map[string]roundRobinPosition `json:"rounds,omitempty"` // by priority; older split limits also have a key that is no number
-	WakeAt    time.Time                     `json:"wake_at,omitzero"` // when the timer starts the next pass; zero if it is not set
-	PassedAt  time.Time                     `json:"passed_at,omitzero"`
+	Rounds    map[string]roundRobinPosition `json:"rounds,omitempty"`   // by priority; older split limits also have a key that is no number
+	WakeAt    time.Time                     `json:"wake_at,omitzero"`   // when the timer starts the next pass; zero if it is not set
+	PassedAt  time.Time                     `json:"passed_at,omitzero"` // the time of the last committed pass
 
 	LongestPer longestPeriods `json:"longest_per,omitzero"`
 	IsSplit    bool           `json:"split,omitempty"`

@@ -17,9 +17,14 @@ import (
 	"github.com/execstore/mongostore/internal/storage/document"
 )
 
-// This file reads and writes the records of split limits; see docs/storage-format.md#the-limit. Records are stored in the limits'
-// collection and use only the index on _id. The reason is that a database role which was set up before limits could split may lack the
-// privileges for another collection or index.
+// This file reads and writes the records of split limits. Records are stored in the limits' collection and use only the index on _id. The
+// reason is that a database role which was set up before limits could split may lack the privileges for another collection or index.
+//
+//	{_id: {holder_of: limit, key, ticket}, run, run_version}
+//	{_id: {recheck_of: limit, key, ticket}, run, run_version}
+//	{_id: {starts_of: limit, key}, starts: {stamp, latest, counts}}
+//
+// counts is the JSON text of a startCountsByTime, and latest is the time of its latest start.
 
 // recordKind is the name of the first field of a record's _id.
 type recordKind string

@@ -59,7 +59,11 @@ func IssuedAt(id string) time.Time {
 }
 
 // Field builds the "tickets" field of a run's document. It is a copy of the tickets in the run's snapshot, which is JSON text that MongoDB
-// cannot index. See docs/storage-format.md#the-run.
+// cannot index. It has these members:
+//   - states: the state of each ticket, by ID.
+//   - held and own, if any: the limits in which the run has slots, and the ID of the ticket for the run as a whole.
+//   - the fields of buildIndexEntry, for the oldest group of waiting tickets.
+//   - others: the same fields for each further group.
 func Field(tickets []runformat.IssuedTicket) document.Tickets {
 	states := bson.D{}
 	held := []string{}

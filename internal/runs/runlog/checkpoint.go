@@ -61,7 +61,12 @@ func generationOf(doc bson.Raw) (g GenerationID, ok bool) {
 	return GenerationID{generation, id}, hasGeneration && hasRun
 }
 
-// Checkpoint is the immutable outcome of one call. docs/storage-format.md#the-checkpoint describes its document.
+// Checkpoint is the immutable outcome of one call. Marshal has the stored names, and docs/storage-format.md#the-checkpoint describes the
+// main fields.
+//
+// The library's own values in Data are JSON even with a custom codec: "attached" for the start of an attached child, the winner's name for
+// a Select, the limit for a Map, the version for Version, the kept steps for Keep, and Unix milliseconds for Now. Read holds the decoded
+// payload, encoded again. Seq orders a generation's checkpoints, and a rewind selects them by it. A child's result has no MapName.
 type Checkpoint struct {
 	Name, Kind, Message string
 	Data                runformat.Payload

@@ -15,6 +15,7 @@ import (
 
 // logID identifies a run's log by the generation that created it. The log's chunks are stored among the checkpoints, and the name of a
 // chunk is the position of its first item. Numbers sort before strings, so no query for the checkpoints of a generation returns a chunk.
+// Sharing the collection spares streams a privilege, an index and a shard key of their own.
 type logID GenerationID
 
 func (l logID) owner() GenerationID { return GenerationID(l) }

@@ -24,10 +24,10 @@ type Commit struct {
 type notification struct {
 	due         float64 // the earliest due time of the work, or neverDue
 	commit      Commit
-	workCalls   int      // not stored
-	topics      []uint32 // the hashes of the topics that have changed
-	quiet       time.Duration
-	isJournaled bool // not stored; see FlushJournalSoon
+	workCalls   int           // not stored
+	topics      []uint32      // the hashes of the topics that have changed
+	quiet       time.Duration // behind a router, how long a busy sender will stay silent
+	isJournaled bool          // not stored; see FlushJournalSoon
 }
 
 // maxTopics keeps one notification from displacing many others. The watchers of further topics must poll.

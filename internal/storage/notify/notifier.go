@@ -4,6 +4,8 @@
 //	leave := notifier.Listen(ctx, grace, func(due float64, _ Commit) { wakeAt(due) }) // in one process
 //	notifier.Notify(due)                                                              // in another
 //
+// A change stream would be slower, and does not work on a standalone server.
+//
 // Notifications may be lost, so listeners must also poll. Sending never blocks and never returns an error. If the collection is
 // unavailable, notifications are dropped.
 package notify
