@@ -70,7 +70,7 @@ func (h *hostsRecord) headline() string {
 		}
 	}
 	result := fmt.Sprintf("Each order was charged and shipped once, or cost its customer nothing. "+
-		"All work was normal within %d s after each fault.", wholeSeconds(longest))
+		"All work had recovered within %d s after each fault.", wholeSeconds(longest))
 	if h.Failed || h.Violations > 0 {
 		result = "**The test failed.**"
 	}

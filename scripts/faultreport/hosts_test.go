@@ -20,7 +20,7 @@ func TestHostsResultsHaveARowForEachInjectedFault(t *testing.T) {
 	page := strings.Join(strings.Fields(newPage(t)(hostsLine)), " ")
 	require.Contains(t, page, "<!-- hosts-headline:begin --> Sagas were tested across 7 hosts with default settings: 2,400 orders, "+
 		"with 700 refunds, under 7 partitions, kills and other faults. Each order was charged and shipped once, or cost its customer "+
-		"nothing. All work was normal within 13 s after each fault. <!-- hosts-headline:end -->")
+		"nothing. All work had recovered within 13 s after each fault. <!-- hosts-headline:end -->")
 	require.Contains(t, page, "On MongoDB 7.0.34, the test found 0 violations in 6,000 operations, which include 2,400 orders "+
 		"with 700 refunds. Former primaries rolled back 15 further orders. | fault |")
 	require.Contains(t, page, "| primary killed | 4 | 0 | 1 | 2 | 13 | 11 | | worker paused | 3 | 31 | 3 | 0 | 2 | 3 | <!--")
