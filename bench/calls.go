@@ -10,7 +10,10 @@ import (
 	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
-const throughputRounds = 5
+const (
+	latencyRounds    = 11
+	throughputRounds = 5
+)
 
 // runFunc measures the series that the rows need.
 type runFunc = func(ctx context.Context, t *testbed, rows []row) (samples, error)
@@ -22,7 +25,7 @@ func (t *testbed) operationsFor(ctx context.Context, rows []row, executions int)
 	for _, r := range rows {
 		for _, name := range []string{r.measured, r.baseline} {
 			names = append(names, name)
-			if baseRevision != "" && !strings.HasPrefix(name, "raw ") && !strings.HasPrefix(name, basePrefix) {
+			if baseRevision != "" && !strings.HasPrefix(name, "raw ") {
 				names = append(names, basePrefix+name)
 			}
 		}
@@ -39,46 +42,27 @@ func (t *testbed) operationsFor(ctx context.Context, rows []row, executions int)
 }
 
 // latencyOf measures the rows' operations with one caller.
-func latencyOf(calls, rounds int) runFunc {
+func latencyOf(calls int) runFunc {
 	return func(ctx context.Context, t *testbed, rows []row) (samples, error) {
 		operations, err := t.operationsFor(ctx, rows, t.size(50, 2))
 		if err != nil {
 			return nil, err
 		}
-		return t.alternate(ctx, rounds, latencies(t.size(calls, 5), operations...))
+		return t.alternate(ctx, latencyRounds, latencies(t.size(calls, 5), operations...))
 	}
 }
 
-// throughputOf measures the rows' operations with concurrent callers.
-func throughputOf(items int) runFunc {
-	return func(ctx context.Context, t *testbed, rows []row) (samples, error) {
-		operations, err := t.operationsFor(ctx, rows, t.size(4, 1)*defaultCallers)
-		if err != nil {
-			return nil, err
-		}
-		var variants []variant
-		for _, o := range operations {
-			variants = append(variants, throughput(t.size(items, defaultCallers), o))
-		}
-		return t.alternate(ctx, throughputRounds, variants...)
+// measureThroughput measures the rows' operations with concurrent callers.
+func measureThroughput(ctx context.Context, t *testbed, rows []row) (samples, error) {
+	operations, err := t.operationsFor(ctx, rows, t.size(4, 1)*defaultCallers)
+	if err != nil {
+		return nil, err
 	}
-}
-
-// callerScalingOf measures one operation on the same executions with two numbers of callers.
-func callerScalingOf(name string, items int) runFunc {
-	const manyCallers = 10 * defaultCallers
-	return func(ctx context.Context, t *testbed, _ []row) (samples, error) {
-		few, err := t.newOperation(ctx, name, 2*manyCallers)
-		if err != nil {
-			return nil, err
-		}
-		many := few
-		few.name = "few"
-		many.name = "many"
-		many.callers = manyCallers
-		n := t.size(items, manyCallers)
-		return t.alternate(ctx, throughputRounds, throughput(n, few), throughput(n, many))
+	var variants []variant
+	for _, o := range operations {
+		variants = append(variants, throughput(t.size(24, 1)*defaultCallers, o))
 	}
+	return t.alternate(ctx, throughputRounds, variants...)
 }
 
 // measureAllocations counts the client's allocations per command that a single caller sends.

@@ -10,11 +10,6 @@ import (
 	"github.com/execstore/mongostore/bench/internal/workload"
 )
 
-var (
-	smallEvent = sample.Shape{Small: true, Event: true}
-	smallTimer = sample.Shape{Small: true, DueTimer: true}
-)
-
 // dataset is a database that holds executions of one shape.
 type dataset struct {
 	db    *mongo.Database
@@ -39,19 +34,6 @@ func (t *testbed) newDataset(ctx context.Context, revision string, shape sample.
 		}
 		return model.withID(sample.NewID())
 	})
-}
-
-// millionTimers returns the dataset of due timers that several benchmarks share.
-func (t *testbed) millionTimers(ctx context.Context) (*dataset, error) {
-	if t.manyTimers == nil {
-		d, err := t.newDataset(ctx, "", smallTimer, t.size(1_000_000, 2_000))
-		if err != nil {
-			return nil, err
-		}
-		t.manyTimers = d
-		t.databases = t.databases[:len(t.databases)-1]
-	}
-	return t.manyTimers, nil
 }
 
 // current returns the store of a dataset that was created for the current revision.

@@ -18,18 +18,19 @@ func measureAdmissions(ctx context.Context, t *testbed) (samples, error) {
 	return t.alternate(ctx, limitRounds, t.admissionRate("no ticket", 0), t.admissionRate("one key", 1), t.admissionRate("100 keys", 100))
 }
 
-// admissionRate clears a backlog of runs without steps. With 0 keys, there is no limit.
+// admissionRate clears a backlog of runs without steps. With 0 keys, there is no limit. The runs execute on the same cores as the limit,
+// so the rate is a lower bound of what a limit can admit.
 func (t *testbed) admissionRate(name string, keys int) variant {
 	const concurrency = 500 // several times what one pass admits, and what the workers execute at once
 	return func(ctx context.Context, got samples) error {
 		log := newWorkLog(t.size(3_000, 100))
-		config := fleetConfig{workflow: func(*flow.Context, int) error { log.sleep(0); return nil }}
+		config := flowConfig{workflow: func(*flow.Context, int) error { log.sleep(0); return nil }}
 		ticket := func(int) flow.Ticket { return flow.Ticket{} }
 		if keys > 0 {
 			config.limit.Total.Concurrency = concurrency
 			ticket = func(i int) flow.Ticket { return flow.Ticket{Limit: limitName, Key: strconv.Itoa(i % keys)} }
 		}
-		return withFleet(ctx, t.newDatabase(), config, func(f *fleet) error {
+		return withFlow(ctx, t.newDatabase(), config, func(f *flowFixture) error {
 			if err := f.fill(ctx, log.want, ticket); err != nil {
 				return err
 			}
@@ -55,13 +56,13 @@ func measureSlotUse(ctx context.Context, t *testbed) (samples, error) {
 			return flow.Do(c, strconv.Itoa(i), step, flow.StepOptions{Ticket: limitTicket})
 		})
 	}
-	config := fleetConfig{
+	config := flowConfig{
 		limit:    flow.Limit{Total: flow.Quota{Concurrency: slots}},
 		workflow: func(c *flow.Context, _ int) error { return flow.Parallel(c, branches...) },
 	}
-	err := withFleet(ctx, t.newDatabase(), config, func(f *fleet) error {
+	err := withFlow(ctx, t.newDatabase(), config, func(f *flowFixture) error {
 		f.launch(ctx)
-		return f.members[0].execute(ctx, flow.Ticket{})
+		return f.execute(ctx, flow.Ticket{})
 	})
 	steps := log.sorted()
 	if err := expectCount("steps", len(steps), log.want, err); err != nil {
@@ -70,18 +71,18 @@ func measureSlotUse(ctx context.Context, t *testbed) (samples, error) {
 	if most := steps.mostAtOnce(); most > slots {
 		return nil, fmt.Errorf("%d steps executed at once under a concurrency of %d", most, slots)
 	}
-	return samples{"in use": {steps.percentInUse(slots)}, "all": {100}}, nil
+	return samples{"in use": {steps.percentInUse(slots)}}, nil
 }
 
 // measureRate clears a backlog that needs three periods after the first burst.
 func measureRate(ctx context.Context, t *testbed) (samples, error) {
 	quota := flow.Quota{Rate: t.size(500, 5), Per: time.Duration(t.size(10_000, 250)) * time.Millisecond}
 	log := newWorkLog(4 * quota.Rate)
-	config := fleetConfig{
+	config := flowConfig{
 		limit:    flow.Limit{Total: quota},
 		workflow: func(c *flow.Context, _ int) error { return flow.Do(c, "work", log.step(0)) },
 	}
-	err := withFleet(ctx, t.newDatabase(), config, func(f *fleet) error {
+	err := withFlow(ctx, t.newDatabase(), config, func(f *flowFixture) error {
 		if err := f.fill(ctx, log.want, func(int) flow.Ticket { return limitTicket }); err != nil {
 			return err
 		}
@@ -96,7 +97,5 @@ func measureRate(ctx context.Context, t *testbed) (samples, error) {
 	if most > quota.Rate {
 		return nil, fmt.Errorf("%d steps began within %s under a rate of %d", most, quota.Per, quota.Rate)
 	}
-	return samples{
-		"reached": {steps.percentOfRate(quota.Rate, quota.Per)}, "all": {100}, "most": {float64(most)}, "quota": {float64(quota.Rate)},
-	}, nil
+	return samples{"reached": {steps.percentOfRate(quota.Rate, quota.Per)}}, nil
 }

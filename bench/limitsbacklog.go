@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -27,8 +26,10 @@ const (
 const (
 	holderID      = "holder"
 	releaseSignal = "release"
-	slowestSuffix = " slowest"
 )
+
+// settleTime lets the pass that frees a run's slot finish, so that it counts, and the next run finds the engine idle.
+const settleTime = 100 * time.Millisecond
 
 var (
 	fullKey  = flow.Ticket{Limit: limitName, Key: "full"}
@@ -55,8 +56,6 @@ func measureBacklog(ctx context.Context, t *testbed) (samples, error) {
 	if err != nil {
 		return nil, err
 	}
-	got["backlog"+slowestSuffix] = []float64{slices.Max(got["backlog"+slowestSuffix])}
-	got.add("limit", harness.Micros(time.Second))
 	return got, backlog.checkWaiters(ctx)
 }
 
@@ -68,8 +67,8 @@ func (t *testbed) newFullKeyQueue(waiting int) *fullKeyQueue {
 	return q
 }
 
-func (q *fullKeyQueue) withEngine(ctx context.Context, use func(*fleet) error) error {
-	return withFleet(ctx, q.db, fleetConfig{limit: flow.Limit{PerKey: flow.Quota{Concurrency: 1}}, workflow: q.workflow}, use)
+func (q *fullKeyQueue) withEngine(ctx context.Context, use func(*flowFixture) error) error {
+	return withFlow(ctx, q.db, flowConfig{limit: flow.Limit{PerKey: flow.Quota{Concurrency: 1}}, workflow: q.workflow}, use)
 }
 
 // workflow has one step. A run of fullKey then keeps its slot until it gets a signal.
@@ -88,8 +87,8 @@ func (q *fullKeyQueue) workflow(c *flow.Context, input int) error {
 }
 
 func (q *fullKeyQueue) takeSlot(ctx context.Context) error {
-	return q.withEngine(ctx, func(f *fleet) error {
-		if err := f.members[0].start(ctx, holderID, holderInput, fullKey); err != nil {
+	return q.withEngine(ctx, func(f *flowFixture) error {
+		if err := f.start(ctx, holderID, holderInput, fullKey); err != nil {
 			return err
 		}
 		f.launch(ctx)
@@ -101,7 +100,7 @@ func (q *fullKeyQueue) takeSlot(ctx context.Context) error {
 // insertWaiters inserts copies of a document that Start wrote, each with its own ID and ticket ID.
 func (q *fullKeyQueue) insertWaiters(ctx context.Context) error {
 	id := sample.NewID()
-	if err := q.withEngine(ctx, func(f *fleet) error { return f.members[0].start(ctx, id, waiterInput, fullKey) }); err != nil {
+	if err := q.withEngine(ctx, func(f *flowFixture) error { return f.start(ctx, id, waiterInput, fullKey) }); err != nil {
 		return err
 	}
 	document, err := runsOf(q.db).FindOneAndDelete(ctx, bson.M{"_id": id}).Raw()
@@ -113,22 +112,18 @@ func (q *fullKeyQueue) insertWaiters(ctx context.Context) error {
 		return fmt.Errorf("a queued run has the ticket ID %q", ticket)
 	}
 	return insertAll(ctx, runsOf(q.db), q.waiting, func(k int) any {
-		return withTicketNumber(template{document, id}.withID(fmt.Sprintf("%0*x", len(id), k)), ticket, k)
+		copied := template{document, id}.withID(fmt.Sprintf("%0*x", len(id), k))
+		return bytes.ReplaceAll(copied, []byte(ticket), fmt.Appendf(nil, "%s%0*x", ticket[:len(ticket)-ticketDigits], ticketDigits, k))
 	})
 }
 
 // ticketDigits is the length of the random end of a ticket's ID.
 const ticketDigits = 8
 
-// withTicketNumber returns a copy of the document in which the ticket's ID ends with n.
-func withTicketNumber(document bson.Raw, ticket string, n int) bson.Raw {
-	return bytes.ReplaceAll(document, []byte(ticket), fmt.Appendf(nil, "%s%0*x", ticket[:len(ticket)-ticketDigits], ticketDigits, n))
-}
-
 // loneRuns stops its engine after each round, because the server counts the documents that any client examines.
 func (q *fullKeyQueue) loneRuns(name string, runs int) variant {
 	return func(ctx context.Context, got samples) error {
-		return q.withEngine(ctx, func(f *fleet) error {
+		return q.withEngine(ctx, func(f *flowFixture) error {
 			f.launch(ctx)
 			if _, err := q.measureDelays(ctx, f, 1); err != nil { // this run opens the connections
 				return err
@@ -137,7 +132,6 @@ func (q *fullKeyQueue) loneRuns(name string, runs int) variant {
 				delays, err := q.measureDelays(ctx, f, runs)
 				if err == nil {
 					got.add(name, harness.Median(delays))
-					got.add(name+slowestSuffix, slices.Max(delays))
 				}
 				return err
 			})
@@ -146,12 +140,13 @@ func (q *fullKeyQueue) loneRuns(name string, runs int) variant {
 }
 
 // measureDelays returns the µs from the call of Start to the step, for lone runs of otherKey.
-func (q *fullKeyQueue) measureDelays(ctx context.Context, f *fleet, runs int) (delays []float64, _ error) {
+func (q *fullKeyQueue) measureDelays(ctx context.Context, f *flowFixture, runs int) (delays []float64, _ error) {
 	for range runs {
 		start := time.Now()
-		if err := f.executeAlone(ctx, 1, otherKey); err != nil {
+		if err := f.execute(ctx, otherKey); err != nil {
 			return nil, err
 		}
+		time.Sleep(settleTime)
 		begun, err := receive(ctx, q.steps[0])
 		if err != nil {
 			return nil, err
@@ -167,9 +162,9 @@ func (q *fullKeyQueue) checkWaiters(ctx context.Context) error {
 	if err := expectCount("waiting runs", int(waiting), q.waiting, err); err != nil {
 		return err
 	}
-	return q.withEngine(ctx, func(f *fleet) error {
+	return q.withEngine(ctx, func(f *flowFixture) error {
 		f.launch(ctx)
-		if err := f.members[0].engine.Signal(ctx, holderID, releaseSignal, true, ""); err != nil {
+		if err := f.engine.Signal(ctx, holderID, releaseSignal, true, ""); err != nil {
 			return err
 		}
 		_, err := receive(ctx, q.steps[waiterInput])

@@ -36,10 +36,6 @@ func run(ctx context.Context, args []string) error {
 		return runBenchmarks(ctx, os.Getenv("BENCH"))
 	case args[0] == "pages":
 		return pages.Write("..")
-	case args[0] == drainCommand && len(args) == 2:
-		return runDrainChild(ctx, args[1])
-	case args[0] == treeCommand && len(args) == 2:
-		return runTreeWorker(ctx, args[1])
 	case args[0] == streamCommand && len(args) == 3:
 		return runStreamChild(ctx, args[1], args[2])
 	}
@@ -50,7 +46,7 @@ func run(ctx context.Context, args []string) error {
 func runBenchmarks(ctx context.Context, prefix string) error {
 	selected := selectBenchmarks(prefix)
 	if len(selected) == 0 {
-		return fmt.Errorf("no row starts with BENCH=%q (the rows default/latency need BENCH_BASE)", prefix)
+		return fmt.Errorf("no row starts with BENCH=%q", prefix)
 	}
 	t, err := openTestbed(ctx, os.Getenv("BENCH_SHORT") != "")
 	if err != nil {
@@ -87,9 +83,7 @@ type benchmark struct {
 
 func selectBenchmarks(prefix string) (selected []benchmark) {
 	for _, b := range allBenchmarks() {
-		b.rows = slices.DeleteFunc(b.rows, func(r row) bool {
-			return !strings.HasPrefix(r.name, prefix) || strings.HasPrefix(r.baseline, basePrefix) && baseRevision == ""
-		})
+		b.rows = slices.DeleteFunc(b.rows, func(r row) bool { return !strings.HasPrefix(r.name, prefix) })
 		if len(b.rows) > 0 {
 			selected = append(selected, b)
 		}

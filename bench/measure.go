@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -17,35 +16,20 @@ type samples map[string][]float64
 
 func (s samples) add(series string, value float64) { s[series] = append(s[series], value) }
 
-// Suffixes of the series that a throughput measurement records beside an operation's rate.
-const (
-	timeSuffix  = " time"  // elapsed µs per item
-	bytesSuffix = " bytes" // allocated bytes per item
-)
-
 // operation is a call that can be measured for latency or throughput.
 type operation struct {
-	name         string
-	call         func(ctx context.Context, execution int) error
-	executions   int                                        // call accepts indexes below this number; 0 if it ignores them
-	callers      int                                        // concurrent callers in a throughput measurement
-	itemsPerCall int                                        // 0 means 1
-	beforeRound  func(items int)                            // optional and untimed
-	afterCall    func(ctx context.Context) error            // optional and untimed; only in a latency measurement
-	afterRound   func(ctx context.Context, items int) error // optional and untimed; verifies and resets
+	name       string
+	call       func(ctx context.Context, execution int) error
+	executions int                                        // call accepts indexes below this number; 0 if it ignores them
+	afterCall  func(ctx context.Context) error            // optional and untimed; only in a latency measurement
+	afterRound func(ctx context.Context, calls int) error // optional and untimed; verifies and resets
 }
 
-func (o operation) startRound(items int) {
-	if o.beforeRound != nil {
-		o.beforeRound(items)
-	}
-}
-
-func (o operation) finishRound(ctx context.Context, items int) error {
+func (o operation) finishRound(ctx context.Context, calls int) error {
 	if o.afterRound == nil {
 		return nil
 	}
-	return o.afterRound(ctx, items)
+	return o.afterRound(ctx, calls)
 }
 
 // variant measures one round and adds its values to got.
@@ -80,9 +64,6 @@ func runRounds(ctx context.Context, rounds int, variants []variant) (samples, er
 // turns call by call in random order, so that none always follows the same other.
 func latencies(calls int, operations ...operation) variant {
 	return func(ctx context.Context, got samples) error {
-		for _, o := range operations {
-			o.startRound(calls)
-		}
 		took := samples{}
 		for i := range calls {
 			for _, k := range rand.Perm(len(operations)) {
@@ -108,25 +89,18 @@ func latencies(calls int, operations ...operation) variant {
 	}
 }
 
-// throughput returns a variant that records the operation's items per second, and its time and allocated
-// bytes per item. Each caller has its own executions, so callers contend only in the server.
-func throughput(items int, o operation) variant {
-	executionsPerCaller := max(o.executions/o.callers, 1)
+// throughput returns a variant that records the operation's calls per second. Each caller has its own executions, so callers contend
+// only in the server.
+func throughput(calls int, o operation) variant {
+	executionsPerCaller := o.executions / defaultCallers
 	return func(ctx context.Context, got samples) error {
-		o.startRound(items)
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
 		start := time.Now()
-		err := harness.RunConcurrently(ctx, o.callers, items/cmp.Or(o.itemsPerCall, 1), func(ctx context.Context, caller, i int) error {
+		err := harness.RunConcurrently(ctx, defaultCallers, calls, func(ctx context.Context, caller, i int) error {
 			return o.call(ctx, caller*executionsPerCaller+i%executionsPerCaller)
 		})
-		took := time.Since(start)
-		runtime.ReadMemStats(&after)
-		got.add(o.name, float64(items)/took.Seconds())
-		got.add(o.name+timeSuffix, harness.Micros(took)/float64(items))
-		got.add(o.name+bytesSuffix, float64(after.TotalAlloc-before.TotalAlloc)/float64(items))
+		got.add(o.name, float64(calls)/time.Since(start).Seconds())
 		if err == nil {
-			err = o.finishRound(ctx, items)
+			err = o.finishRound(ctx, calls)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", o.name, err)

@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,22 +27,9 @@ func TestVariantsAlternateAndWarmUpIsDiscarded(t *testing.T) {
 	require.Equal(t, samples{"a": {4, 5}, "b": {3, 6}}, got)
 }
 
-func TestThroughputCountsItemsNotCalls(t *testing.T) {
-	var calls atomic.Int64
-	verified := 0
-	o := operation{
-		name: "a", callers: 4, itemsPerCall: 16,
-		call:       func(context.Context, int) error { calls.Add(1); return nil },
-		afterRound: func(_ context.Context, items int) error { verified = items; return nil },
-	}
-	require.NoError(t, throughput(160, o)(t.Context(), samples{}))
-	require.EqualValues(t, 10, calls.Load())
-	require.Equal(t, 160, verified)
-}
-
 func TestRatioBeforeUsesBaselineOfSameRevision(t *testing.T) {
 	got := samples{"a": {2, 9, 4}, "b": {1, 3, 1}, "raw": {1, 1, 1}, "base a": {5, 5, 5}, "base b": {10, 10, 10}}
-	for baseline, want := range map[string][2]float64{"b": {3, 0.5}, "raw": {4, 5}, "base a": {0.8, 0}} {
+	for baseline, want := range map[string][2]float64{"b": {3, 0.5}, "raw": {4, 5}, "": {0, 0}} {
 		res := row{measured: "a", baseline: baseline}.result(got, environment{})
 		require.Equal(t, want, [2]float64{res.Ratio, res.RatioBefore}, baseline)
 	}

@@ -8,10 +8,28 @@ import (
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 
 	"github.com/execstore/mongostore/bench/internal/sample"
 	"github.com/execstore/mongostore/outbox"
 )
+
+var outboxHandlers = []string{"mailer"}
+
+// outboxFixture is a database with an outbox store.
+type outboxFixture struct {
+	store      *outbox.Store
+	deliveries *mongo.Collection
+}
+
+func (t *testbed) newOutbox(ctx context.Context) (*outboxFixture, error) {
+	db := t.newDatabase()
+	store, err := outbox.New(t.client, outbox.Config{Database: db.Name()})
+	if err != nil {
+		return nil, err
+	}
+	return &outboxFixture{store, db.Collection("outbox_deliveries")}, store.Setup(ctx)
+}
 
 // measureOutboxClaim times claims with and without deliveries that wait behind a leased one.
 func measureOutboxClaim(ctx context.Context, t *testbed, _ []row) (samples, error) {
@@ -23,7 +41,7 @@ func measureOutboxClaim(ctx context.Context, t *testbed, _ []row) (samples, erro
 	if err != nil {
 		return nil, err
 	}
-	return t.alternate(ctx, 11, latencies(t.size(10, 2), none, backlog))
+	return t.alternate(ctx, latencyRounds, latencies(t.size(10, 2), none, backlog))
 }
 
 // newOutboxClaim returns an operation that claims 10 of 100 due deliveries.
@@ -43,7 +61,7 @@ func (t *testbed) newOutboxClaim(ctx context.Context, name string, waiting int) 
 	return operation{
 		name: name,
 		call: func(ctx context.Context, _ int) (err error) {
-			claimed, err = o.store.Claim(ctx, outbox.ClaimOptions{Handlers: outboxHandlers[:1], Limit: limit})
+			claimed, err = o.store.Claim(ctx, outbox.ClaimOptions{Handlers: outboxHandlers, Limit: limit})
 			return expectCount("deliveries", len(claimed), limit, err)
 		},
 		afterCall: func(ctx context.Context) (err error) {
@@ -55,11 +73,13 @@ func (t *testbed) newOutboxClaim(ctx context.Context, name string, waiting int) 
 	}, o.appendEvents(ctx, newIDs(due)...)
 }
 
-// appendEvents appends one event per key, for the first handler only.
+// appendEvents appends one event per key.
 func (o *outboxFixture) appendEvents(ctx context.Context, keys ...string) error {
 	var messages []outbox.Message
 	for _, key := range keys {
-		messages = append(messages, outbox.Message{ID: sample.NewID(), Type: orderPaid{}.EventType(), Key: key, Payload: sample.Event, Handlers: outboxHandlers[:1]})
+		messages = append(messages, outbox.Message{
+			ID: sample.NewID(), Type: "order.paid", Key: key, Payload: sample.Event, Handlers: outboxHandlers,
+		})
 	}
 	return o.store.Transaction(ctx, func(ctx context.Context) error { return o.store.Append(ctx, messages...) })
 }
@@ -70,7 +90,7 @@ func (o *outboxFixture) insertWaiting(ctx context.Context, n int) error {
 	if err := o.appendEvents(ctx, "busy", "busy"); err != nil {
 		return err
 	}
-	leased, err := o.store.Claim(ctx, outbox.ClaimOptions{Handlers: outboxHandlers[:1], LeaseFor: time.Hour})
+	leased, err := o.store.Claim(ctx, outbox.ClaimOptions{Handlers: outboxHandlers, LeaseFor: time.Hour})
 	if err := expectCount("leased deliveries", len(leased), 1, err); err != nil {
 		return err
 	}

@@ -4,14 +4,10 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"time"
-
-	"go.mongodb.org/mongo-driver/v2/bson"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/bench/internal/sample"
 )
-
-const sweepLimit = 100
 
 // query prepares a call whose cost must not depend on the size of the collection.
 type query struct {
@@ -20,16 +16,16 @@ type query struct {
 	prepare   func(ctx context.Context, d *dataset) (operation, error)
 }
 
-// measureQueryScaling runs each query on the million due timers and on a small dataset of the same shape.
+// measureQueryScaling runs each query on a million small executions with a due timer, and on fewer of the same shape.
 func measureQueryScaling(ctx context.Context, t *testbed, _ []row) (samples, error) {
-	large, err := t.millionTimers(ctx)
+	shape := sample.Shape{Small: true, DueTimer: true}
+	large, err := t.newDataset(ctx, "", shape, t.size(1_000_000, 2_000))
 	if err != nil {
 		return nil, err
 	}
 	all := samples{}
-	usual := t.size(10_000, 1_000)
-	for _, q := range []query{{"claim", 100, prepareClaim}, {"timers", usual, prepareDueTimers}, {"list", usual, prepareList}, {"outbox", usual, preparePendingOutbox}} {
-		small, err := t.newDataset(ctx, "", smallTimer, q.smallSize)
+	for _, q := range []query{{"claim", 100, prepareClaim}, {"list", t.size(10_000, 1_000), prepareList}} {
+		small, err := t.newDataset(ctx, "", shape, q.smallSize)
 		if err != nil {
 			return nil, err
 		}
@@ -40,14 +36,13 @@ func measureQueryScaling(ctx context.Context, t *testbed, _ []row) (samples, err
 		}
 		onSmall.name = q.name + " small"
 		onLarge.name = q.name + " large"
-		got, err := t.alternate(ctx, 11, latencies(t.size(10, 2), onSmall, onLarge))
+		got, err := t.alternate(ctx, latencyRounds, latencies(t.size(10, 2), onSmall, onLarge))
 		if err != nil {
 			return nil, err
 		}
 		maps.Copy(all, got)
 	}
-	_, err = executionsOf(large.db).DeleteMany(ctx, bson.M{"outbox.0": bson.M{"$exists": true}}) // leave only the timers
-	return all, err
+	return all, nil
 }
 
 func prepareClaim(_ context.Context, d *dataset) (operation, error) {
@@ -66,13 +61,6 @@ func prepareClaim(_ context.Context, d *dataset) (operation, error) {
 			return err
 		},
 	}, nil
-}
-
-func prepareDueTimers(_ context.Context, d *dataset) (operation, error) {
-	return operation{call: func(ctx context.Context, _ int) error {
-		timers, err := d.current().Library.DueTimers(ctx, time.Now(), sweepLimit)
-		return expectCount("timers", len(timers), sweepLimit, err)
-	}}, nil
 }
 
 // prepareList pages through the collection to get the cursor at 90 %.
@@ -94,18 +82,5 @@ func prepareList(ctx context.Context, d *dataset) (operation, error) {
 			return err
 		}
 		return expectCount("executions", len(page.Items), pageSize, nil)
-	}}, nil
-}
-
-// preparePendingOutbox adds executions with an event to the dataset.
-func preparePendingOutbox(ctx context.Context, d *dataset) (operation, error) {
-	for _, id := range newIDs(sweepLimit) {
-		if err := d.store.Create(ctx, id, smallEvent); err != nil {
-			return operation{}, err
-		}
-	}
-	return operation{call: func(ctx context.Context, _ int) error {
-		events, err := d.current().Library.PendingOutbox(ctx, sweepLimit)
-		return expectCount("events", len(events), sweepLimit, err)
 	}}, nil
 }

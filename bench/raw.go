@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"strings"
-	"sync/atomic"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -15,74 +14,9 @@ import (
 
 // The raw baselines are plain driver calls with the store's content and write concern.
 
-// The batched baselines have as many items in flight as defaultCallers callers of the library.
-const (
-	rawBatchSize    = 16
-	rawBatchCallers = defaultCallers / rawBatchSize
-)
-
-// rawInsertMany inserts copies of the document that a first commit with one event writes.
-func (f fixture) rawInsertMany(ctx context.Context) (operation, error) {
-	model, err := newTemplate(ctx, f.db, f.store, sample.Shape{Event: true})
-	if err != nil {
-		return operation{}, err
-	}
-	coll := executionsOf(f.db)
-	verify := f.verifyCommits(0)
-	var encoded []any
-	var used atomic.Int64
-	return operation{
-		callers: rawBatchCallers, itemsPerCall: rawBatchSize, afterRound: verify,
-		beforeRound: func(items int) {
-			encoded = make([]any, items)
-			for i := range encoded {
-				encoded[i] = model.withID(sample.NewID())
-			}
-			used.Store(0)
-		},
-		call: func(ctx context.Context, _ int) error {
-			end := used.Add(rawBatchSize)
-			_, err := coll.InsertMany(ctx, encoded[end-rawBatchSize:end], unordered)
-			return err
-		},
-	}, nil
-}
-
-// loadProjection repeats the projection of Load, so that a change to the library cannot move the baseline.
-var loadProjection = bson.M{
-	"data": 1, "version": 1, "commits": 1, "definition_id": 1, "parent_id": 1, "status": 1, "outcome": 1,
-	"active_path": 1, "labels": 1, "trace_next": 1, "seq_hi": 1,
-}
-
-// rawFindMany reads the fields that Load reads, and does not decode them.
-func (f fixture) rawFindMany(ctx context.Context) (operation, error) {
-	fields, err := bson.Marshal(loadProjection)
-	if err != nil {
-		return operation{}, err
-	}
-	ids, err := f.insertExecutions(ctx)
-	coll := executionsOf(f.db)
-	projection := options.Find().SetProjection(bson.Raw(fields))
-	return operation{callers: rawBatchCallers, itemsPerCall: rawBatchSize, call: func(ctx context.Context, k int) error {
-		first := k * rawBatchSize % len(ids)
-		cursor, err := coll.Find(ctx, bson.M{"_id": bson.M{"$in": ids[first : first+rawBatchSize]}}, projection)
-		if err != nil {
-			return err
-		}
-		found := 0
-		for cursor.Next(ctx) {
-			found++
-		}
-		return expectCount("documents", found, rawBatchSize, cursor.Err())
-	}}, err
-}
-
-// rawLoad returns the baseline of Load or LoadForEvent: a findOne and JSON decoding.
-func (f fixture) rawLoad(forEvent bool) func(context.Context, string) error {
+// rawLoad returns the baseline of Load: a findOne and JSON decoding.
+func (f fixture) rawLoad() func(context.Context, string) error {
 	fields := bson.D{{Key: "data", Value: 1}, {Key: "version", Value: 1}}
-	if forEvent {
-		fields = append(fields, bson.E{Key: "processed", Value: bson.M{"$elemMatch": bson.M{"$eq": "a new event"}}})
-	}
 	coll := executionsOf(f.db)
 	projection := options.FindOne().SetProjection(fields)
 	return func(ctx context.Context, id string) error {

@@ -20,10 +20,10 @@ type result struct {
 	Name        string      `json:"name"`
 	Unit        string      `json:"unit"`
 	Measured    float64     `json:"ours"`
-	Baseline    float64     `json:"floor"`
-	Ratio       float64     `json:"ratio"` // median of the per-round ratios of Measured to Baseline
-	MinRatio    float64     `json:"ratio_min"`
-	MaxRatio    float64     `json:"ratio_max"`
+	Baseline    float64     `json:"floor,omitempty"`
+	Ratio       float64     `json:"ratio,omitempty"` // median of the per-round ratios of Measured to Baseline
+	MinRatio    float64     `json:"ratio_min,omitempty"`
+	MaxRatio    float64     `json:"ratio_max,omitempty"`
 	RatioBefore float64     `json:"ratio_before,omitempty"` // Ratio of the base revision
 	Rounds      int         `json:"rounds"`
 	Environment environment `json:"environment"`
@@ -51,15 +51,17 @@ func (e environment) String() string {
 
 func (r row) result(got samples, env environment) result {
 	measured := got[r.measured]
+	res := result{Name: r.name, Unit: r.unit, Measured: roundSignificant(harness.Median(measured)), Rounds: len(measured), Environment: env}
+	if r.baseline == "" {
+		return res
+	}
 	baseline := got[r.baseline]
 	all := ratios(measured, baseline)
-	res := result{
-		Name: r.name, Unit: r.unit, Rounds: len(all), Environment: env,
-		Measured: roundSignificant(harness.Median(measured)), Baseline: roundSignificant(harness.Median(baseline)),
-		Ratio:    roundSignificant(harness.Median(all)),
-		MinRatio: roundSignificant(slices.Min(all)), MaxRatio: roundSignificant(slices.Max(all)),
-	}
-	if before := got[basePrefix+r.measured]; before != nil && r.baseline != basePrefix+r.measured {
+	res.Baseline = roundSignificant(harness.Median(baseline))
+	res.Ratio = roundSignificant(harness.Median(all))
+	res.MinRatio = roundSignificant(slices.Min(all))
+	res.MaxRatio = roundSignificant(slices.Max(all))
+	if before := got[basePrefix+r.measured]; before != nil {
 		if own := got[basePrefix+r.baseline]; own != nil {
 			baseline = own // the baseline also calls the library
 		}
@@ -98,7 +100,10 @@ func formatValue(v float64) string {
 }
 
 func (r result) formatRatio() string {
-	if r.Rounds == 1 {
+	switch {
+	case r.Baseline == 0:
+		return ""
+	case r.Rounds == 1:
 		return fmt.Sprintf("%.2f", r.Ratio)
 	}
 	return fmt.Sprintf("%.2f (%.2f to %.2f)", r.Ratio, r.MinRatio, r.MaxRatio)

@@ -15,8 +15,6 @@ type library interface {
 	Create(ctx context.Context, id string, shape sample.Shape) error
 	NewCommitter(ctx context.Context, full bool) (func(context.Context) error, error)
 	Load(ctx context.Context, id string) error
-	LoadForEvent(ctx context.Context, id string) error
-	Update(ctx context.Context, id string) error
 	Drain(ctx context.Context) (int, error)
 	OpenRelayService(ctx context.Context, o overload.Observer) (overload.Service, error)
 	OpenBusService(ctx context.Context, o overload.Observer) (overload.Service, error)

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"runtime/metrics"
 	"strconv"
 	"time"
 
@@ -16,59 +15,37 @@ import (
 	"github.com/execstore/mongostore/flow/cron"
 )
 
-// This file measures whether the cost of the schedules of cron.Register grows with their number.
-
-const (
-	idleSuffix   = "/idle"
-	memorySuffix = "/memory"
-)
+// This file measures schedules of cron.Register that are all due together. Each starts a run without steps.
 
 // yesterday is the clock under which the schedules are set, so that they are all due for an engine with the system's clock.
 type yesterday struct{}
 
 func (yesterday) Now() time.Time { return time.Now().Add(-24 * time.Hour) }
 
-func measureSchedules(ctx context.Context, t *testbed, _ []row) (samples, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(t.size(60, 2))*time.Minute)
-	defer cancel()
-	got := samples{}
-	for _, size := range []struct {
-		name      string
-		schedules int
-	}{{"none", 0}, {"small", t.size(10_000, 5)}, {"large", t.size(100_000, 10)}} {
-		db := t.newDatabase()
-		if err := setSchedules(ctx, db, size.schedules); err != nil {
-			return nil, err
-		}
-		err := withSchedules(ctx, db, nil, func(f *fleet, _ *cron.Schedules) error {
-			return measureDueSchedules(ctx, f, got, size.name, size.schedules)
-		})
-		if err != nil {
-			return nil, err
-		}
-		// Another engine waits for the next day, because an engine polls more often for a minute after a burst of work.
-		err = withSchedules(ctx, db, nil, func(f *fleet, _ *cron.Schedules) error {
-			f.launch(ctx)
-			period := time.Duration(t.size(20_000, 1)) * time.Millisecond
-			time.Sleep(period / 8) // past the engine's start, and between two polls
-			before := f.commands.Load()
-			time.Sleep(period)
-			got.add(size.name+idleSuffix, float64(max(f.commands.Load()-before, int64(t.size(0, 1))))) // a smoke test may see no poll
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
+// measureSchedules ends when every run has succeeded and every schedule waits again.
+func measureSchedules(ctx context.Context, t *testbed) (samples, error) {
+	n := t.size(10_000, 10)
+	db := t.newDatabase()
+	if err := setSchedules(ctx, db, n); err != nil {
+		return nil, err
 	}
-	return got, nil
+	got := samples{}
+	return got, withSchedules(ctx, db, nil, func(f *flowFixture, _ *cron.Schedules) error {
+		began := time.Now()
+		f.commands.Store(0)
+		f.launch(ctx)
+		err := awaitSchedules(ctx, db, n, n)
+		got.add("speed", float64(n)/time.Since(began).Seconds())
+		got.add("commands", float64(f.commands.Load())/float64(n))
+		return err
+	})
 }
 
 // withSchedules calls use with an engine that is not yet running. clock may be nil.
-func withSchedules(ctx context.Context, db *mongo.Database, clock mongostore.Clock, use func(*fleet, *cron.Schedules) error) error {
-	config := fleetConfig{clock: clock, workflow: func(*flow.Context, int) error { return nil }}
-	return withFleet(ctx, db, config, func(f *fleet) error {
-		m := f.members[0]
-		return use(f, cron.Register(m.engine, "daily", m.workflow, func(string, time.Time) (int, flow.StartOptions) {
+func withSchedules(ctx context.Context, db *mongo.Database, clock mongostore.Clock, use func(*flowFixture, *cron.Schedules) error) error {
+	config := flowConfig{clock: clock, workflow: func(*flow.Context, int) error { return nil }}
+	return withFlow(ctx, db, config, func(f *flowFixture) error {
+		return use(f, cron.Register(f.engine, "daily", f.workflow, func(string, time.Time) (int, flow.StartOptions) {
 			return 0, flow.StartOptions{}
 		}))
 	})
@@ -78,7 +55,7 @@ func withSchedules(ctx context.Context, db *mongo.Database, clock mongostore.Clo
 func setSchedules(ctx context.Context, db *mongo.Database, n int) error {
 	due := time.Now().Add(-time.Hour).UTC()
 	spec := cron.Spec{Cron: fmt.Sprintf("%d %d * * *", due.Minute(), due.Hour())}
-	return withSchedules(ctx, db, yesterday{}, func(f *fleet, schedules *cron.Schedules) error {
+	return withSchedules(ctx, db, yesterday{}, func(f *flowFixture, schedules *cron.Schedules) error {
 		f.launch(ctx)
 		err := harness.RunConcurrently(ctx, limitCallers, n, func(ctx context.Context, _, i int) error {
 			return schedules.Set(ctx, strconv.Itoa(i), spec)
@@ -86,30 +63,13 @@ func setSchedules(ctx context.Context, db *mongo.Database, n int) error {
 		if err != nil {
 			return err
 		}
-		return awaitSchedules(ctx, db, n, 0, func() {})
+		return awaitSchedules(ctx, db, n, 0)
 	})
 }
 
-func measureDueSchedules(ctx context.Context, f *fleet, got samples, name string, n int) error {
-	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	peak := uint64(0)
-	began := time.Now()
-	before := f.commands.Load()
-	f.launch(ctx)
-	err := awaitSchedules(ctx, f.db, n, n, func() {
-		metrics.Read(heap)
-		peak = max(peak, heap[0].Value.Uint64(), 1)
-	})
-	got.add(name, float64(n)/time.Since(began).Seconds())
-	got.add(name+commandsSuffix, float64(f.commands.Load()-before)/float64(max(n, 1)))
-	got.add(name+memorySuffix, float64(peak)/1e6)
-	return err
-}
-
-// awaitSchedules calls sample twice a second, until exactly the given numbers of schedules wait and of runs have succeeded.
-func awaitSchedules(ctx context.Context, db *mongo.Database, waiting, done int, sample func()) error {
+// awaitSchedules polls until exactly the given numbers of schedules wait and of runs have succeeded.
+func awaitSchedules(ctx context.Context, db *mongo.Database, waiting, done int) error {
 	for ; ; time.Sleep(500 * time.Millisecond) {
-		sample()
 		if err := runsOf(db).FindOne(ctx, bson.M{"status": "RUNNING"}).Err(); err == nil { // cheaper than the counts
 			continue
 		}

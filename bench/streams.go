@@ -42,14 +42,14 @@ type streamReport struct {
 func measureStreams(ctx context.Context, t *testbed) (samples, error) {
 	runs := t.size(200, 4)
 	items := t.size(1_000, 10)
-	config := fleetConfig{workers: runs, workflow: func(c *flow.Context, run int) error {
+	config := flowConfig{workers: runs, workflow: func(c *flow.Context, run int) error {
 		offset := streamItemInterval * time.Duration(run) / time.Duration(runs)
 		return flow.Do(c, "emit", func(ctx context.Context) error { return emitSteadily(ctx, items, offset) })
 	}}
-	got := samples{"delay limit": {150_000}, "command limit": {200}, "emitted": {float64(runs * items)}}
-	return got, withFleet(ctx, t.newDatabase(), config, func(f *fleet) error {
+	got := samples{}
+	return got, withFlow(ctx, t.newDatabase(), config, func(f *flowFixture) error {
 		err := harness.RunConcurrently(ctx, limitCallers, runs, func(ctx context.Context, _, i int) error {
-			return f.members[0].start(ctx, strconv.Itoa(i), i, flow.Ticket{})
+			return f.start(ctx, strconv.Itoa(i), i, flow.Ticket{})
 		})
 		if err != nil {
 			return err
@@ -61,7 +61,6 @@ func measureStreams(ctx context.Context, t *testbed) (samples, error) {
 			f.launch(ctx)
 		})
 		got.add("commands", float64(report.Commands+int(f.commands.Load()))/time.Since(began).Seconds())
-		got.add("read", float64(report.Items))
 		got.add("median", report.MedianDelay)
 		got.add("slowest", report.SlowestDelay)
 		return expectCount("items", report.Items, runs*items, err)

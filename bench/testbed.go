@@ -31,7 +31,6 @@ type testbed struct {
 	client      *mongo.Client
 	environment environment
 	databases   []*mongo.Database // dropped after each benchmark
-	manyTimers  *dataset          // kept between benchmarks, because it is slow to insert
 }
 
 // connect returns a client of the replica set. If commands is not nil, it counts the commands sent.
@@ -62,9 +61,6 @@ func openTestbed(ctx context.Context, short bool) (*testbed, error) {
 }
 
 func (t *testbed) close() {
-	if t.manyTimers != nil {
-		t.databases = append(t.databases, t.manyTimers.db)
-	}
 	if err := t.dropDatabases(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, "bench: failed to drop databases:", err)
 	}

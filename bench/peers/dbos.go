@@ -11,16 +11,10 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-const dbosPollInterval = 20 * time.Millisecond
-
-// dbosEngine runs DBOS for Go with default settings, except that its queue is polled as often as tuned river's.
+// dbosEngine is a client of DBOS for Go.
 type dbosEngine struct {
-	uri     string
-	pool    *pgxpool.Pool // for counting unfinished workflows
-	client  dbos.Client
-	started func() // called at the start of each job
-
-	notifyInterval time.Duration // at which a runtime notifies other processes of its events; 0 is the default
+	pool   *pgxpool.Pool // for queries that verify the work
+	client dbos.Client
 }
 
 const dbosQueue = "jobs"
@@ -28,22 +22,16 @@ const dbosQueue = "jobs"
 // discardLogger silences DBOS, which logs its own shutdown as an error.
 var discardLogger = slog.New(slog.DiscardHandler)
 
-func openDBOS(ctx context.Context, uri string, settings jobs.Settings) (jobs.Engine, error) {
+func openDBOS(ctx context.Context, uri string) (*dbosEngine, error) {
 	pool, err := pgxpool.New(ctx, uri)
 	if err != nil {
 		return nil, err
 	}
-	d := &dbosEngine{uri: uri, pool: pool}
 	if err := migrateDBOS(ctx, uri); err != nil {
 		return nil, err
 	}
-	if d.client, err = dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: discardLogger}); err != nil {
-		return nil, err
-	}
-	if settings.IsTuned { // the rows with a limit register their own
-		_, err = dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(dbosPollInterval))
-	}
-	return d, err
+	client, err := dbos.NewClient(ctx, dbos.ClientConfig{DatabaseURL: uri, AppName: appName, Logger: discardLogger})
+	return &dbosEngine{pool, client}, err
 }
 
 // migrateDBOS saves time by not waiting for a standby after each of DBOS's many migrations. Other connections still wait.
@@ -61,19 +49,16 @@ const (
 	fiveStepName = "ship"
 )
 
-// newRuntime returns a DBOS context that is ready for Launch. Each job calls started.
-func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Context, error) {
+// newDBOSRuntime returns a DBOS context that is ready for Launch. notifyInterval is as dbosPolls.notify.
+func newDBOSRuntime(ctx context.Context, uri string, notifyInterval time.Duration) (dbos.Context, error) {
 	running, err := dbos.NewContext(ctx, dbos.Config{
-		DatabaseURL: d.uri, AppName: appName, ApplicationVersion: "1", Logger: discardLogger,
-		NotificationCoalesceInterval: d.notifyInterval,
+		DatabaseURL: uri, AppName: appName, ApplicationVersion: "1", Logger: discardLogger,
+		NotificationCoalesceInterval: notifyInterval,
 	})
 	if err != nil {
 		return nil, err
 	}
-	d.started = started
-	dbos.RegisterWorkflow(running, d.job, dbos.WithWorkflowName("job"))
 	dbos.RegisterWorkflow(running, fiveStepWorkflow, dbos.WithWorkflowName(fiveStepName))
-	dbos.RegisterWorkflow(running, sleepingWorkflow)
 	dbos.RegisterWorkflow(running, parentWorkflow)
 	dbos.RegisterWorkflow(running, childWorkflow)
 	dbos.RegisterWorkflow(running, timedWorkflow, dbos.WithWorkflowName(timedName))
@@ -83,11 +68,6 @@ func (d *dbosEngine) newRuntime(ctx context.Context, started func()) (dbos.Conte
 
 func stopDBOS(running dbos.Context) {
 	_ = dbos.Shutdown(running, 10*time.Second) // all workflows have finished, or the run has already failed
-}
-
-func (d *dbosEngine) job(dbos.Context, jobs.Payload) (int, error) {
-	d.started()
-	return 0, nil
 }
 
 func fiveStepWorkflow(ctx dbos.Context, input jobs.Payload) (done int, err error) {
@@ -100,10 +80,6 @@ func fiveStepWorkflow(ctx dbos.Context, input jobs.Payload) (done int, err error
 	return done, nil
 }
 
-func runFiveSteps(running dbos.Context) (int, error) {
-	return runAndWait(running, fiveStepWorkflow, jobs.SamplePayload)
-}
-
 // runAndWait starts a child if ctx belongs to a workflow.
 func runAndWait[P any](ctx dbos.Context, workflow dbos.Workflow[P, int], input P) (int, error) {
 	handle, err := dbos.RunWorkflow(ctx, workflow, input)
@@ -111,74 +87,4 @@ func runAndWait[P any](ctx dbos.Context, workflow dbos.Workflow[P, int], input P
 		return 0, err
 	}
 	return handle.GetResult()
-}
-
-func (d *dbosEngine) Enqueue(ctx context.Context) error {
-	_, err := dbos.Enqueue[int](d.client, dbosQueue, "job", jobs.SamplePayload)
-	return err
-}
-
-func (d *dbosEngine) Drain(ctx context.Context, m jobs.Meter) error {
-	begun := make(chan struct{}, m.Jobs())
-	running, err := d.newRuntime(ctx, func() { begun <- struct{}{} })
-	if err != nil {
-		return err
-	}
-	defer stopDBOS(running)
-	return m.Measure(ctx, func() error {
-		if err := dbos.Launch(running); err != nil {
-			return err
-		}
-		if err := jobs.ReceiveN(ctx, m.Jobs(), begun); err != nil {
-			return err
-		}
-		return d.waitUntilFinished(ctx)
-	})
-}
-
-// waitUntilFinished polls until the database records every workflow as successful.
-func (d *dbosEngine) waitUntilFinished(ctx context.Context) error {
-	for left := 1; left > 0; {
-		err := d.pool.QueryRow(ctx, "SELECT count(*) FROM dbos.workflow_status WHERE status <> 'SUCCESS'").Scan(&left)
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// RunChains measures nothing, because DBOS links the steps of a workflow without its queue.
-func (d *dbosEngine) RunChains(context.Context, jobs.Meter) error { return nil }
-
-func (d *dbosEngine) RunSteps(ctx context.Context, m jobs.Meter) error {
-	running, err := d.newRuntime(ctx, func() {})
-	if err != nil {
-		return err
-	}
-	defer stopDBOS(running)
-	if err := dbos.Launch(running); err != nil {
-		return err
-	}
-	one := func(context.Context) error {
-		_, err := runFiveSteps(running)
-		return err
-	}
-	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
-}
-
-// Publish and DrainPublished measure nothing, because the outbox is compared only with river.
-func (d *dbosEngine) Publish(context.Context, jobs.Meter) error        { return nil }
-func (d *dbosEngine) DrainPublished(context.Context, jobs.Meter) error { return nil }
-
-// StartWorker starts local workflows with a direct call, as DBOS programs do. Other processes use the queue.
-func (d *dbosEngine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
-	running, err := d.newRuntime(ctx, started)
-	if err != nil {
-		return nil, err
-	}
-	begin := func(context.Context) error {
-		_, err := dbos.RunWorkflow(running, d.job, jobs.SamplePayload)
-		return err
-	}
-	return &jobs.Worker{Submit: begin, Stop: func() { stopDBOS(running) }}, dbos.Launch(running)
 }

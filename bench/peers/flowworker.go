@@ -42,11 +42,8 @@ func runFlowWorker(ctx context.Context, name, uri string) error {
 	return withFlowAt(ctx, name, uri, jobs.FlowSettings{}, options.Client(), launchAnd(ctx, func(jobs.Flow) error { return answer() }))
 }
 
-// withFlowWorkers calls use while n flow workers execute the peer's workflows. m counts their CPU time.
-func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use func() error, env ...string) error {
-	if n == 0 {
-		return use()
-	}
+// withFlowWorker calls use while a flow worker executes the peer's workflows. m counts its CPU time.
+func withFlowWorker(ctx context.Context, name, uri string, m *meter, use func() error, env ...string) error {
 	cmd, in, out, err := startSelf(ctx, append(env, envFlowWorker+"="+name, envChildURI+"="+uri)...)
 	if err != nil {
 		return err
@@ -58,8 +55,8 @@ func withFlowWorkers(ctx context.Context, n int, name, uri string, m *meter, use
 		return cpu, err
 	}
 	if _, err = readCPU(); err == nil { // the first answer shows that the worker is ready
-		m.workerCPUs = append(m.workerCPUs, readCPU)
-		err = withFlowWorkers(ctx, n-1, name, uri, m, use, env...)
+		m.workerCPU = readCPU
+		err = use()
 	}
 	return errors.Join(err, in.Close(), cmd.Wait())
 }

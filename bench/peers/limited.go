@@ -15,14 +15,13 @@ const limitedPrefix = "flow/limited"
 
 func limitedRows() []rowSpec {
 	return []rowSpec{
-		{name: limitedPrefix, run: limitedRow(0, fastestPollInterval), jobs: jobCounts{600, 600, 0, 600}},
-		{name: limitedPrefix + "/poll20", run: limitedRow(0, dbosPollInterval), jobs: jobCounts{mongostore: 600, dbos: 600}},
-		{name: limitedPrefix + "/50ms", run: limitedRow(50*time.Millisecond, fastestPollInterval), jobs: jobCounts{300, 300, 0, 300}},
+		{name: limitedPrefix, run: limitedRow(0), jobs: jobCounts{600, 600, 0, 600}},
+		{name: limitedPrefix + "/50ms", run: limitedRow(50 * time.Millisecond), jobs: jobCounts{300, 300, 0, 300}},
 	}
 }
 
 // limitedRow returns a workload that clears a backlog, in a fresh database. Each step sleeps for the given time.
-func limitedRow(sleep, dbosPoll time.Duration) workloadFunc {
+func limitedRow(sleep time.Duration) workloadFunc {
 	return func(ctx context.Context, p openPeer, m *meter) error {
 		uri, err := p.recreateDatabase(ctx, "flow")
 		if err != nil {
@@ -33,7 +32,7 @@ func limitedRow(sleep, dbosPoll time.Duration) workloadFunc {
 			settings := jobs.FlowSettings{LimitedStep: steps.step}
 			return withFlowAt(ctx, p.name, uri, settings, options.Client(), func(f jobs.Flow) error { return measureLimited(ctx, f, steps, m) })
 		}
-		q, err := openLimitedDBOS(ctx, uri, steps.step, dbosPoll)
+		q, err := openLimitedDBOS(ctx, uri, steps.step)
 		if err != nil {
 			return err
 		}

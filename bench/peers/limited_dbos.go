@@ -9,22 +9,23 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// fastestPollInterval replaces DBOS's default of a second. There is no batch size to raise: each poll fills all free slots.
+// fastestPollInterval replaces DBOS's default of a second. Under a limit, it was faster than 1, 5, 10 or 20 ms. There is no batch size
+// to raise: each poll fills all free slots.
 const fastestPollInterval = 2 * time.Millisecond
 
-// limitedDBOS is a DBOS queue with a global concurrency limit.
+// limitedDBOS is a DBOS queue with a global concurrency limit. It runs in one process, so its dequeuing transactions never contend.
 type limitedDBOS struct {
 	*dbosEngine
 	running dbos.Context
 }
 
-func openLimitedDBOS(ctx context.Context, uri string, step jobs.Step, poll time.Duration) (*limitedDBOS, error) {
-	engine, err := openDBOS(ctx, uri, jobs.Settings{})
+func openLimitedDBOS(ctx context.Context, uri string, step jobs.Step) (*limitedDBOS, error) {
+	engine, err := openDBOS(ctx, uri)
 	if err != nil {
 		return nil, err
 	}
-	d := &limitedDBOS{dbosEngine: engine.(*dbosEngine)}
-	if d.running, err = d.newRuntime(ctx, func() {}); err != nil {
+	d := &limitedDBOS{dbosEngine: engine}
+	if d.running, err = newDBOSRuntime(ctx, uri, 0); err != nil {
 		return nil, err
 	}
 	dbos.RegisterWorkflow(d.running, func(c dbos.Context, _ jobs.Payload) (int, error) {
@@ -32,7 +33,7 @@ func openLimitedDBOS(ctx context.Context, uri string, step jobs.Step, poll time.
 		return 1, err
 	}, dbos.WithWorkflowName("limited"))
 	_, err = dbos.RegisterQueue(d.client, dbosQueue,
-		dbos.WithGlobalConcurrency(jobs.LimitedConcurrency), dbos.WithQueueBasePollingInterval(poll))
+		dbos.WithGlobalConcurrency(jobs.LimitedConcurrency), dbos.WithQueueBasePollingInterval(fastestPollInterval))
 	return d, err
 }
 

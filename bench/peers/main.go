@@ -4,8 +4,8 @@
 //	peers             measure the rows with no-op handlers
 //	peers standalone  measure workflows and latencies on a standalone server
 //	peers members     measure them on three members with a round trip of 5 ms
-//	peers waits       measure the delays of waiting callers, and the load of idle engines
-//	peers history     measure runs with many children or requests
+//	peers waits       measure delays after transactions, and the load of an idle engine
+//	peers history     measure runs with many children
 //	peers slow        measure the rows with slow handlers
 //	peers sustained   measure minutes of full load, and a large backlog
 //
@@ -77,7 +77,8 @@ func runNoop(ctx context.Context) error {
 	return compareWithPostgres(ctx, replicaSet, "", noopGroups(), noopTables)
 }
 
-// runStandalone measures workflows and latencies on a MongoDB server without replication.
+// runStandalone measures workflows and latencies on a MongoDB server without replication. Its writes are faster even than those
+// of a replica set of one member, which acknowledges them only once a millisecond.
 func runStandalone(ctx context.Context) error {
 	standalone, err := openServer(mongod.EnvURI, "bench/peers SUITE=standalone")
 	if err != nil {

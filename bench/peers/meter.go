@@ -17,24 +17,21 @@ type meter struct {
 	server server
 	result sample
 
-	commands   commandCounter                  // used by the workloads that monitor their client
-	workerCPUs []func() (time.Duration, error) // each returns the CPU time of a flow worker
+	workerCPU func() (time.Duration, error) // returns the CPU time of the flow worker; nil without one
 }
 
 // sample holds the cost per job in one round.
 type sample struct {
 	Time      float64 // elapsed µs per job, or the median for a latency row
 	CPU       float64 // µs of client and server CPU time
-	ClientCPU float64 // µs of CPU time of this process and its flow workers
+	ClientCPU float64 // µs of CPU time of this process and its flow worker
 	LogBytes  float64 // bytes written to the journal or write-ahead log
 	Commands  float64 // requests that MongoDB received; 0 for PostgreSQL
-
-	Documents, NetworkBytes float64 // examined by MongoDB, and received or sent by it
-	CommandsWithoutPolls    float64 // 0 unless the workload monitors its client
+	Documents float64 // examined by MongoDB
 
 	// Only the sustained rows have these values.
-	FirstRate, FirstCPU                 float64 // jobs per second and µs of CPU per job, in the first period
-	NormalDelay, DelayAfter, DelayLater float64 // median µs before a backlog, just after it, and some seconds later
+	FirstRate, FirstCPU     float64 // jobs per second and µs of CPU per job, in the first period
+	NormalDelay, DelayAfter float64 // median µs before a backlog, and just after it
 }
 
 func (m *meter) Jobs() int { return m.jobs }
@@ -46,7 +43,6 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 		return err
 	}
 	start := time.Now()
-	commandsBefore := m.commands.Load()
 	if err := run(); err != nil {
 		return err
 	}
@@ -57,10 +53,7 @@ func (m *meter) Measure(ctx context.Context, run func() error) error {
 		ClientCPU: m.microsPerJob(after.clientCPU - before.clientCPU),
 		LogBytes:  float64(after.logBytes-before.logBytes) / float64(m.jobs),
 		Commands:  float64(after.commands-before.commands) / float64(m.jobs),
-
-		Documents:            float64(after.documents-before.documents) / float64(m.jobs),
-		NetworkBytes:         float64(after.networkBytes-before.networkBytes) / float64(m.jobs),
-		CommandsWithoutPolls: float64(m.commands.Load()-commandsBefore) / float64(m.jobs),
+		Documents: float64(after.documents-before.documents) / float64(m.jobs),
 	}
 	return err
 }
@@ -73,7 +66,7 @@ func (m *meter) measureOne(ctx context.Context, call func(context.Context) error
 }
 
 // measureSustained is like Measure for a run that counts its jobs in finished. It also records the first period, which
-// ends early if run does.
+// ends early if run does. That period pays for the jobs that are stored but not yet finished, so it can look slower than it is.
 func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration, finished *atomic.Int64, run func() error) error {
 	first := &meter{server: m.server}
 	before := finished.Load()
@@ -100,19 +93,23 @@ func (m *meter) measureSustained(ctx context.Context, firstPeriod time.Duration,
 
 func (m *meter) microsPerJob(d time.Duration) float64 { return harness.Micros(d) / float64(m.jobs) }
 
-// usage returns the server's usage plus the CPU time of this process and its flow workers.
+// usage returns the server's usage plus the CPU time of this process and its flow worker.
 func (m *meter) usage(ctx context.Context) (usage, error) {
 	u, err := m.server.usage(ctx)
 	if err != nil {
 		return u, err
 	}
-	for _, read := range append(m.workerCPUs, ownCPU) {
-		cpu, err := read()
+	u.clientCPU, err = ownCPU()
+	if err != nil {
+		return u, err
+	}
+	if m.workerCPU != nil {
+		cpu, err := m.workerCPU()
 		if err != nil {
 			return u, err
 		}
-		u.cpu += cpu
 		u.clientCPU += cpu
 	}
+	u.cpu += u.clientCPU
 	return u, nil
 }

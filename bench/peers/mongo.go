@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/url"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -17,9 +16,8 @@ import (
 
 // mongoServer is a connection to a MongoDB server.
 type mongoServer struct {
-	uri         string
-	client      *mongo.Client
-	statusBytes atomic.Int64 // the size of all replies to serverStatus, which usage omits
+	uri    string
+	client *mongo.Client
 }
 
 func openReplicaSet(makeArgs string) (*mongoServer, error) {
@@ -68,8 +66,6 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 		} `bson:"extra_info"`
 		Network struct {
 			Requests int64 `bson:"numRequests"`
-			In       int64 `bson:"bytesIn"`
-			Out      int64 `bson:"bytesOut"`
 		}
 		Metrics struct {
 			Queries struct {
@@ -83,15 +79,11 @@ func (m *mongoServer) usage(ctx context.Context) (usage, error) {
 			}
 		} `bson:"wiredTiger"`
 	}
-	reply, err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Raw()
-	if err == nil {
-		err = bson.Unmarshal(reply, &status)
-	}
-	ownBytes := m.statusBytes.Add(int64(len(reply))) - int64(len(reply)) // the server has not counted this reply yet
+	err := m.client.Database("admin").RunCommand(ctx, bson.D{{Key: "serverStatus", Value: 1}}).Decode(&status)
 	cpu := time.Duration(status.Process.User+status.Process.System) * time.Microsecond
 	return usage{
 		cpu: cpu, logBytes: status.WiredTiger.Log.Written, commands: status.Network.Requests - status.Metrics.Members.total(),
-		documents: status.Metrics.Queries.Documents, networkBytes: status.Network.In + status.Network.Out - ownBytes,
+		documents: status.Metrics.Queries.Documents,
 	}, err
 }
 

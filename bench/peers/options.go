@@ -60,11 +60,11 @@ func selectPeers(groups []rowGroup, peers []peer, list string) ([]rowGroup, []pe
 	names := strings.Split(list, ",")
 	for _, name := range names {
 		switch name {
-		case defaultSelector, equalSelector, tunedSelector:
+		case defaultSelector, tunedSelector:
 			names = append(names, mongostoreName, baseName)
 		case riverName, dbosName:
 		default:
-			return nil, nil, fmt.Errorf("BENCH_PEERS has the unknown name %q: want default, equal, tuned, river or DBOS", name)
+			return nil, nil, fmt.Errorf("BENCH_PEERS has the unknown name %q: want default, tuned, river or DBOS", name)
 		}
 	}
 	if slices.Contains(names, mongostoreName) {

@@ -7,14 +7,14 @@ import (
 
 func TestEnvironmentSelectsRowsAndPeers(t *testing.T) {
 	for _, tc := range []struct{ rows, peers, want string }{
-		{"chain", "", "chain chain/equal/4 chain/equal/100 chain/tuned mongostore base river DBOS"},
+		{"chain", "", "chain chain/tuned mongostore base river DBOS"},
 		{"drain", "tuned,river", "enqueue/tuned drain/tuned mongostore base river"},
-		{"chain/equal", "river", "chain/equal/4 chain/equal/100 river"},
+		{"chain/", "river", "chain/tuned river"},
 		{"flow/single/pipelined", "default", "flow/single flow/single/pipelined mongostore base"},
-		{"chain$|flow/(four|wake/5)", "default", "chain flow/four flow/wake/5 mongostore base"},
+		{"chain$|flow/remote/s", "default", "chain flow/remote/single mongostore base"},
 		{"single", "", `no row of the selected peers starts with BENCH="single"`},
 		{"flow/", "tuned", `no row of the selected peers starts with BENCH="flow/"`},
-		{"", "base", `BENCH_PEERS has the unknown name "base": want default, equal, tuned, river or DBOS`},
+		{"", "base", `BENCH_PEERS has the unknown name "base": want default, tuned, river or DBOS`},
 	} {
 		t.Setenv("BENCH", tc.rows)
 		t.Setenv("BENCH_PEERS", tc.peers)

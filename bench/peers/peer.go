@@ -46,13 +46,12 @@ type server interface {
 
 type usage struct {
 	cpu       time.Duration
-	clientCPU time.Duration // the part of cpu that this process and its flow workers used
+	clientCPU time.Duration // the part of cpu that this process and its flow worker used
 	logBytes  int64         // bytes written to the journal or write-ahead log
 
 	// Only MongoDB reports these.
-	commands     int64 // requests received from all clients, except other members
-	documents    int64 // documents examined
-	networkBytes int64 // received and sent
+	commands  int64 // requests received from all clients, except other members
+	documents int64 // documents examined
 }
 
 type (
@@ -64,7 +63,7 @@ var (
 	commit       = "unknown" // set by scripts/build-bench
 	baseRevision string      // empty without BENCH_BASE
 
-	engineOpeners = map[string]engineOpener{mongostoreName: workload.Open, riverName: openRiver, dbosName: openDBOS}
+	engineOpeners = map[string]engineOpener{mongostoreName: workload.Open, riverName: openRiver}
 	flowOpeners   = map[string]flowOpener{mongostoreName: flowload.Open}
 )
 

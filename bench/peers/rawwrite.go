@@ -14,23 +14,21 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/workload"
 )
 
-// rawWriteRow returns a workload that times durable inserts on the peer's server, without the peer's library.
-func rawWriteRow(pause func()) workloadFunc {
-	return func(ctx context.Context, p openPeer, m *meter) error {
-		uri, err := p.recreateDatabase(ctx, "raw")
-		if err != nil {
-			return err
-		}
-		write, disconnect, err := p.server.openRawWriter(ctx, uri)
-		if err != nil {
-			return err
-		}
-		defer disconnect()
-		if err := write(ctx); err != nil { // the first write creates the collection or prepares the statement
-			return err
-		}
-		return m.measureLatency(ctx, pause, write, now)
+// rawWriteLatency times durable inserts on the peer's server, back to back and without the peer's library.
+func rawWriteLatency(ctx context.Context, p openPeer, m *meter) error {
+	uri, err := p.recreateDatabase(ctx, "raw")
+	if err != nil {
+		return err
 	}
+	write, disconnect, err := p.server.openRawWriter(ctx, uri)
+	if err != nil {
+		return err
+	}
+	defer disconnect()
+	if err := write(ctx); err != nil { // the first write creates the collection or prepares the statement
+		return err
+	}
+	return m.measureLatency(ctx, noPause, write, now)
 }
 
 func rawPayload() string {

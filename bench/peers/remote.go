@@ -9,30 +9,25 @@ import (
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
-// In these rows, the benchmark's process only starts runs and waits for them, as a web server does. Flow workers execute them.
-
-// slowStepTime exceeds the half second after which an activation stores its replies in any case.
-const slowStepTime = 700 * time.Millisecond
+// In these rows, the benchmark's process only starts runs and waits for them, as a web server does. A flow worker executes them.
 
 func remoteRows() []rowSpec {
 	return []rowSpec{
 		{name: "flow/remote/concurrent", run: remoteWorkflowRow(jobs.Concurrency, sparsePolls), jobs: jobCounts{1_500, 1_500, 0, 750}},
 		{name: "flow/remote/single", run: remoteWorkflowRow(1, frequentPolls), jobs: jobCounts{60, 60, 0, 60}},
-		{name: "flow/remote/ask", run: askRow(0), jobs: bothRevisions(21), isLatency: true},
-		{name: "flow/remote/ask/slow", run: askRow(slowStepTime), jobs: bothRevisions(21), isLatency: true},
 	}
 }
 
 func bothRevisions(n int) jobCounts { return jobCounts{mongostore: n, base: n} }
 
 // withRemoteFlow calls use with an engine that executes nothing, on a fresh database.
-func withRemoteFlow(ctx context.Context, p peer, workers int, m *meter, use func(jobs.Flow) error) error {
+func withRemoteFlow(ctx context.Context, p peer, m *meter, use func(jobs.Flow) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
 	}
 	return withFlowAt(ctx, p.name, uri, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
-		return withFlowWorkers(ctx, workers, p.name, uri, m, func() error { return use(f) })
+		return withFlowWorker(ctx, p.name, uri, m, func() error { return use(f) })
 	})
 }
 
@@ -41,7 +36,7 @@ func withRemoteWorkflows(ctx context.Context, p peer, polls dbosPolls, m *meter,
 	if p.name == dbosName {
 		return withDBOSQueue(ctx, p, polls, m, use)
 	}
-	return withRemoteFlow(ctx, p, 1, m, func(f jobs.Flow) error { return use(f) })
+	return withRemoteFlow(ctx, p, m, func(f jobs.Flow) error { return use(f) })
 }
 
 // remoteWorkflowRow is like workflowRow. Frequent polls suit a lone caller of DBOS, but slow down concurrent ones.
@@ -51,13 +46,20 @@ func remoteWorkflowRow(callers int, polls dbosPolls) workloadFunc {
 	}
 }
 
-// askRow measures the time until Ask returns, for runs that are suspended.
-func askRow(stepTime time.Duration) workloadFunc {
-	return func(ctx context.Context, p openPeer, m *meter) error {
-		return withRemoteWorkflows(ctx, p.peer, requestPolls, m, func(w jobs.RemoteWorkflows) error {
-			return measureSuspendedRuns(ctx, m, func(ctx context.Context) (jobs.Call, error) { return w.StartAnswering(ctx, stepTime) })
+// askLatency measures the time until Ask returns. Each request goes to another suspended run.
+func askLatency(ctx context.Context, p openPeer, m *meter) error {
+	return withRemoteWorkflows(ctx, p.peer, requestPolls, m, func(w jobs.RemoteWorkflows) error {
+		asks := make(chan jobs.Call, m.jobs)
+		err := jobs.RunConcurrently(ctx, m.jobs, func(ctx context.Context) error {
+			ask, err := w.StartAnswering(ctx)
+			asks <- ask
+			return err
 		})
-	}
+		if err != nil {
+			return err
+		}
+		return m.measureLatency(ctx, claimPause, func(ctx context.Context) error { return (<-asks)(ctx) }, now)
+	})
 }
 
 // remoteSignalLatency measures the time from the call of Signal to the start of the run's next step. DBOS's signals wait for no poll.

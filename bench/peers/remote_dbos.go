@@ -15,6 +15,7 @@ type dbosPolls struct {
 	notify        time.Duration // between the worker's notifications of events; 0 selects the default, 10 ms
 }
 
+// Of nine pairs of intervals from 1 to 100 ms, sparsePolls was the fastest with 32 callers, and frequentPolls with one.
 var (
 	sparsePolls   = dbosPolls{queue: 50 * time.Millisecond, result: 20 * time.Millisecond}
 	frequentPolls = dbosPolls{queue: fastestPollInterval, result: fastestPollInterval}
@@ -34,16 +35,16 @@ func withDBOSQueue(ctx context.Context, p peer, polls dbosPolls, m *meter, use f
 	if err != nil {
 		return err
 	}
-	engine, err := openDBOS(ctx, uri, jobs.Settings{})
+	engine, err := openDBOS(ctx, uri)
 	if err != nil {
 		return err
 	}
-	d := dbosQueueClient{engine.(*dbosEngine), polls}
+	d := dbosQueueClient{engine, polls}
 	defer d.Stop()
 	if _, err := dbos.RegisterQueue(d.client, dbosQueue, dbos.WithQueueBasePollingInterval(polls.queue)); err != nil {
 		return err
 	}
-	return withFlowWorkers(ctx, 1, p.name, uri, m, func() error { return use(d) }, envNotifyInterval+"="+polls.notify.String())
+	return withFlowWorker(ctx, p.name, uri, m, func() error { return use(d) }, envNotifyInterval+"="+polls.notify.String())
 }
 
 func (d dbosQueueClient) RunWorkflow(context.Context) (int, error) {

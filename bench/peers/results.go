@@ -82,10 +82,7 @@ type metric struct {
 	value      func(sample) float64
 }
 
-var (
-	documentsMetric = metric{"", "documents", func(s sample) float64 { return s.Documents }}
-	bytesMetric     = metric{"", "bytes", func(s sample) float64 { return s.NetworkBytes }}
-)
+var documentsMetric = metric{"", "documents", func(s sample) float64 { return s.Documents }}
 
 func (r rowSpec) metrics() []metric {
 	if r.onlyMetric != nil {
@@ -100,7 +97,6 @@ func (r rowSpec) metrics() []metric {
 		{"/cpu/client", "µs of CPU", func(s sample) float64 { return s.ClientCPU }},
 		{"/logged", "bytes logged", func(s sample) float64 { return s.LogBytes }},
 		{"/commands", "commands", func(s sample) float64 { return s.Commands }},
-		{"/commands/nopolls", "commands", func(s sample) float64 { return s.CommandsWithoutPolls }},
 	}, sustainedMetrics...)
 }
 
@@ -111,8 +107,8 @@ func (all samples) results(groups []rowGroup) (results []Result) {
 				continue
 			}
 			byPeer := maps.Clone(all[row.name])
-			for name, peer := range row.baselines {
-				byPeer[name] = all[row.needs][peer]
+			if row.borrowed != "" {
+				byPeer[row.borrowed] = all[row.needs][row.borrowed]
 			}
 			for _, m := range row.metrics() {
 				if r := m.summarize(row.name, byPeer); len(r.Medians) > 0 {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 )
 
@@ -41,5 +42,31 @@ func TestEachRowKeepsTheEnvironmentOfItsMeasurement(t *testing.T) {
 	want := []NoopResults{section(1, "chain"), section(3, "drain"), section(4, "members/drain")}
 	if !reflect.DeepEqual(all.Sections, want) {
 		t.Errorf("got %+v, want %+v", all.Sections, want)
+	}
+}
+
+// Results.replace never removes a row, so the pages would keep the last figures of a row that was renamed.
+func TestEveryCommittedResultHasARow(t *testing.T) {
+	isKnown := map[string]bool{}
+	for prefix, groups := range map[string][]rowGroup{
+		"":            slices.Concat(noopGroups(), waitGroups(), historyGroups(), fullSustainedPlan.groups()),
+		"standalone/": standaloneGroups(),
+		"members/":    memberGroups(),
+		"members8/":   memberGroups(),
+	} {
+		for _, name := range metricNames(groups) {
+			isKnown[prefix+name] = true
+		}
+	}
+	committed, err := readResults()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, section := range committed.Sections {
+		for _, r := range section.Rows {
+			if !isKnown[r.Name] {
+				t.Errorf("no benchmark measures %s", r.Name)
+			}
+		}
 	}
 }

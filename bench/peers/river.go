@@ -131,9 +131,6 @@ func (r *riverEngine) RunChains(ctx context.Context, m jobs.Meter) error {
 	})
 }
 
-// RunSteps measures nothing, because river persists a job's steps only when the job fails.
-func (r *riverEngine) RunSteps(context.Context, jobs.Meter) error { return nil }
-
 func (r *riverEngine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
 	client, _, err := r.newWorkerClient(1000, started)
 	if err != nil {

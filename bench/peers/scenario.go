@@ -11,27 +11,15 @@ const (
 	workersPerProcess = 4 // the default of RelayConfig.Workers
 )
 
-// scenario is a list of jobs whose handlers sleep.
+// scenario is a list of jobs whose handlers sleep. All are stored before the worker processes start.
 type scenario struct {
 	name, label string
 	jobs        []time.Duration // handler durations, in enqueue order
-	joinAfter   time.Duration   // delay before the processes after the first one start
-	// If commitEvery is not 0, the first process commits one job per interval while all workers run. Otherwise all
-	// jobs are stored before the first process starts.
-	commitEvery time.Duration
 }
 
 var scenarios = []scenario{
 	{name: "slow/uniform", label: "560 jobs of 200 ms", jobs: equalJobs(560, 200*time.Millisecond)},
 	{name: "slow/mixed", label: "600 jobs, 95 % of 5 ms and 5 % of 5 s", jobs: mixedJobs(600)},
-	{
-		name: "slow/late", label: "48 jobs of 2 s, three processes join after 0.5 s",
-		jobs: equalJobs(48, 2*time.Second), joinAfter: 500 * time.Millisecond,
-	},
-	{ // the workers can finish 80 jobs per second
-		name: "slow/committer", label: "480 jobs of 200 ms, one process commits 100 per second",
-		jobs: equalJobs(480, 200*time.Millisecond), commitEvery: 10 * time.Millisecond,
-	},
 }
 
 func equalJobs(n int, d time.Duration) []time.Duration { return slices.Repeat([]time.Duration{d}, n) }
@@ -53,8 +41,6 @@ func (s scenario) shortened() scenario {
 	for i := range s.jobs {
 		s.jobs[i] /= speedup
 	}
-	s.joinAfter /= speedup
-	s.commitEvery /= speedup
 	s.label = s.name + ", shortened"
 	return s
 }

@@ -6,18 +6,14 @@ import (
 	"time"
 )
 
-// handlerSpan is one run of a handler, with times relative to the start of the first process.
+// handlerSpan is one run of a handler, with times relative to the start signal.
 type handlerSpan struct {
 	job        int
 	start, end time.Duration
 }
 
 // schedule records how the worker processes ran one backlog.
-type schedule struct {
-	joins       []time.Duration // time of each process's start signal
-	commitEvery time.Duration   // as in scenario
-	spans       []handlerSpan
-}
+type schedule []handlerSpan
 
 // score compares a schedule with the ideal schedule.
 type score struct {
@@ -28,14 +24,14 @@ type score struct {
 
 // score returns an error unless every job has run. Only the first run of a job counts as useful work.
 func (s schedule) score(jobs []time.Duration, workers int) (score, error) {
-	first := firstRuns(s.spans)
+	first := firstRuns(s)
 	if len(first) != len(jobs) {
 		return score{}, fmt.Errorf("%d of %d jobs ran", len(first), len(jobs))
 	}
 	got := score{
-		ideal:       idealTotal(jobs, s.joins, workers, s.commitEvery),
-		utilisation: utilisation(first, s.joins, workers),
-		duplicates:  len(s.spans) - len(first),
+		ideal:       idealTotal(jobs, workers),
+		utilisation: utilisation(first, workers),
+		duplicates:  len(s) - len(first),
 	}
 	for _, run := range first {
 		got.total = max(got.total, run.end)
@@ -55,28 +51,23 @@ func firstRuns(spans []handlerSpan) map[int]handlerSpan {
 
 // utilisation is busy worker time divided by available worker time, until the last job starts.
 // After that no work is due, so an idle worker is no loss.
-func utilisation(runs map[int]handlerSpan, joins []time.Duration, workers int) float64 {
-	var lastStart, busy, available time.Duration
+func utilisation(runs map[int]handlerSpan, workers int) float64 {
+	var lastStart, busy time.Duration
 	for _, run := range runs {
 		lastStart = max(lastStart, run.start)
 	}
 	for _, run := range runs {
 		busy += min(run.end, lastStart) - run.start
 	}
-	for _, join := range joins {
-		available += time.Duration(workers) * max(lastStart-join, 0)
-	}
-	return float64(busy) / float64(available)
+	return float64(busy) / float64(lastStart) / float64(workers)
 }
 
 // idealTotal simulates a FIFO list schedule without overhead: each job in turn goes to the
-// worker that is free first. Job i arrives at i*commitEvery.
-func idealTotal(jobs, joins []time.Duration, workers int, commitEvery time.Duration) (total time.Duration) {
-	freeAt := slices.Repeat(joins, workers)
-	for i, job := range jobs {
-		next := slices.Index(freeAt, slices.Min(freeAt))
-		freeAt[next] = max(freeAt[next], time.Duration(i)*commitEvery) + job
-		total = max(total, freeAt[next])
+// worker that is free first.
+func idealTotal(jobs []time.Duration, workers int) time.Duration {
+	freeAt := make([]time.Duration, workers)
+	for _, job := range jobs {
+		freeAt[slices.Index(freeAt, slices.Min(freeAt))] += job
 	}
-	return total
+	return slices.Max(freeAt)
 }

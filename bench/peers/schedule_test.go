@@ -8,39 +8,31 @@ import (
 
 func TestIdealTotal(t *testing.T) {
 	for _, tc := range []struct {
-		name        string
-		jobs, joins []time.Duration
-		workers     int
-		want        time.Duration
+		name    string
+		jobs    []time.Duration
+		workers int
+		want    time.Duration
 	}{
-		{"equal jobs", []time.Duration{2, 2, 2, 2, 2}, []time.Duration{0, 0}, 2, 4},
-		{"a long job keeps its place", []time.Duration{1, 1, 1, 9}, []time.Duration{0}, 2, 10},
-		{"late process", []time.Duration{4, 4, 4}, []time.Duration{0, 1}, 1, 8},
-		{"process joins after the end", []time.Duration{1, 1}, []time.Duration{0, 9}, 1, 2},
+		{"equal jobs", []time.Duration{2, 2, 2, 2, 2}, 4, 4},
+		{"a long job keeps its place", []time.Duration{1, 1, 1, 9}, 2, 10},
 	} {
-		if got := idealTotal(tc.jobs, tc.joins, tc.workers, 0); got != tc.want {
+		if got := idealTotal(tc.jobs, tc.workers); got != tc.want {
 			t.Errorf("%s: got %d, want %d", tc.name, got, tc.want)
 		}
 	}
 }
 
-func TestIdealTotalWaitsForCommits(t *testing.T) {
-	if got := idealTotal([]time.Duration{4, 4, 4}, []time.Duration{0}, 2, 3); got != 10 {
-		t.Errorf("got %d, want 10", got)
-	}
-}
-
 func TestScoreCountsIdleWorkersAndDuplicates(t *testing.T) {
-	// The second process only repeats job 0, while job 1 waits for the first.
-	s := schedule{joins: []time.Duration{0, 2}, spans: []handlerSpan{{0, 2, 8}, {0, 0, 6}, {1, 6, 12}}}
-	got, err := s.score([]time.Duration{6, 6}, 1)
-	if want := (score{total: 12, ideal: 8, utilisation: 0.6, duplicates: 1}); err != nil || got != want {
+	// The second worker only repeats job 0, while job 1 waits for the first.
+	s := schedule{{0, 2, 8}, {0, 0, 6}, {1, 6, 12}}
+	got, err := s.score([]time.Duration{6, 6}, 2)
+	if want := (score{total: 12, ideal: 6, utilisation: 0.5, duplicates: 1}); err != nil || got != want {
 		t.Fatalf("got %+v, %v, want %+v", got, err, want)
 	}
 }
 
 func TestScoreFailsIfAJobDidNotRun(t *testing.T) {
-	s := schedule{joins: []time.Duration{0}, spans: []handlerSpan{{0, 0, 1}, {0, 1, 2}}}
+	s := schedule{{0, 0, 1}, {0, 1, 2}}
 	if _, err := s.score([]time.Duration{1, 1}, 1); err == nil {
 		t.Fatal("a duplicate made up for a missing job")
 	}

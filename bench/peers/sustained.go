@@ -16,15 +16,13 @@ type sustainedPlan struct {
 	firstPeriod   time.Duration // the start of a trial, which is also reported separately
 	maxUnfinished int
 	backlog       int
-
-	// The delay is measured for normalPeriod before the backlog. The other times count from the backlog's end.
-	normalPeriod, afterEnd, laterStart, laterEnd time.Duration
+	delayPeriod   time.Duration // for which the delay is measured before the backlog, and again after it
 }
 
 var (
 	fullSustainedPlan = sustainedPlan{
 		warmUp: time.Second, duration: 180 * time.Second, firstPeriod: 10 * time.Second, maxUnfinished: 10_000, backlog: 150_000,
-		normalPeriod: 3 * time.Second, afterEnd: 3 * time.Second, laterStart: 5 * time.Second, laterEnd: 7 * time.Second,
+		delayPeriod: 3 * time.Second,
 	}
 	shortSustainedPlan = sustainedPlan{duration: 200 * time.Millisecond, firstPeriod: 100 * time.Millisecond, maxUnfinished: 100, backlog: 200}
 )

@@ -62,16 +62,13 @@ func TestBacklogRowSeparatesItsDelays(t *testing.T) {
 		plan, m := fullSustainedPlan, &meter{server: fakeWorkflows{}}
 		plan.backlog = 100
 		service := newFakeService(func(n int) time.Duration {
-			switch {
-			case n < 100:
+			if n < 100 {
 				return 10 * time.Millisecond
-			case n < 125:
-				return 60 * time.Millisecond
 			}
-			return 20 * time.Millisecond
+			return 60 * time.Millisecond
 		})
 		err := plan.measureBacklog(t.Context(), service, m)
-		if got := m.result; err != nil || m.jobs != 100 || got.NormalDelay != 10e3 || got.DelayAfter != 60e3 || got.DelayLater != 20e3 {
+		if got := m.result; err != nil || m.jobs != 100 || got.NormalDelay != 10e3 || got.DelayAfter != 60e3 {
 			t.Errorf("got %d jobs, %+v and %v", m.jobs, got, err)
 		}
 	})

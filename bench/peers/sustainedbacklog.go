@@ -59,7 +59,7 @@ func (s sustainedPlan) measureNormalDelay(ctx context.Context, service jobs.Serv
 		return 0, err
 	}
 	defer stop()
-	delay, err := t.measureDelay(ctx, time.Now().Add(s.normalPeriod))
+	delay, err := t.measureDelay(ctx, time.Now().Add(s.delayPeriod))
 	if err != nil {
 		return 0, err
 	}
@@ -89,15 +89,10 @@ func (s sustainedPlan) measureBacklog(ctx context.Context, service jobs.Service,
 	if err != nil {
 		return err
 	}
-	drained := time.Now()
-	var delays [3]float64 // jobs also arrive between the two reported periods, so that the load stays the same
-	for i, end := range []time.Duration{s.afterEnd, s.laterStart, s.laterEnd} {
-		if delays[i], err = t.measureDelay(ctx, drained.Add(end)); err != nil {
-			return err
-		}
-	}
 	m.result.NormalDelay = normal
-	m.result.DelayAfter = delays[0]
-	m.result.DelayLater = delays[2]
+	m.result.DelayAfter, err = t.measureDelay(ctx, time.Now().Add(s.delayPeriod))
+	if err != nil {
+		return err
+	}
 	return verifyFinished(ctx, service, &t.finished, t.stored)
 }

@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.mongodb.org/mongo-driver/v2/mongo/options"
-
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
@@ -103,7 +101,7 @@ func (s sustainedPlan) runWorkflows(ctx context.Context, p openPeer, m *meter) e
 	if p.name == dbosName {
 		return withDBOSWorkflows(ctx, p.peer, measure)
 	}
-	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error { return measure(f) })
+	return withFlow(ctx, p.peer, jobs.FlowSettings{}, func(f jobs.Flow) error { return measure(f) })
 }
 
 // callFor has each caller repeat op until d has passed. It cancels no call, because the outcome would be unknown.

@@ -8,8 +8,6 @@ var sustainedMetrics = []metric{
 	{"/first/cpu", "µs of CPU", func(s sample) float64 { return s.FirstCPU }},
 	{"/delay/normal", "µs", func(s sample) float64 { return s.NormalDelay }},
 	{"/delay/after", "µs", func(s sample) float64 { return s.DelayAfter }},
-	{"/delay/later", "µs", func(s sample) float64 { return s.DelayLater }},
-	{"/delay/later/relative", "times normal", func(s sample) float64 { return s.DelayLater / max(s.NormalDelay, 1) }},
 }
 
 var sustainedLines = []line{
@@ -20,8 +18,6 @@ var sustainedLines = []line{
 	{result: "/cpu/client", label: "… client CPU per job, µs"},
 	{result: "/delay/normal", label: "normal delay, µs"},
 	{result: "/delay/after", label: "delay 0 to 3 s after the backlog, µs"},
-	{result: "/delay/later", label: "delay 5 to 7 s after the backlog, µs"},
-	{result: "/delay/later/relative", label: "… ÷ normal delay"},
 }
 
 // sustainedTables returns a row's comparisons with the other engine and with the base revision.
@@ -47,7 +43,7 @@ func formatSustainedSample(s sample) string {
 	text := fmt.Sprintf("first 10 s: %.0f/s, CPU %.0f µs;  whole time: %.0f/s, CPU %.0f µs (client %.0f)",
 		s.FirstRate, s.FirstCPU, 1e6/s.Time, s.CPU, s.ClientCPU)
 	if s.NormalDelay != 0 {
-		text += fmt.Sprintf(";  delay: normal %.1f ms, after %.1f ms, later %.1f ms", s.NormalDelay/1e3, s.DelayAfter/1e3, s.DelayLater/1e3)
+		text += fmt.Sprintf(";  delay: normal %.1f ms, after %.1f ms", s.NormalDelay/1e3, s.DelayAfter/1e3)
 	}
 	return text
 }

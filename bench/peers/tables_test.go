@@ -8,14 +8,13 @@ import (
 
 func TestTablesCompareWithinRounds(t *testing.T) {
 	all := samples{
-		stepsRow: {mongostoreName: {{Time: 500, CPU: 1000}, {Time: 500, CPU: 1000}}},
 		"flow/concurrent": {
 			mongostoreName: {{Time: 1000, CPU: 1500, Commands: 5}, {Time: 1000, CPU: 1500, Commands: 5}},
 			baseName:       {{Time: 2000}, {Time: 2000}},
 			dbosName:       {{Time: 2500, CPU: 3000}, {Time: 2500, CPU: 3000}},
 		},
 		"flow/concurrent/pipelined": {mongostoreName: {{Time: 1000}, {Time: 800}}, baseName: {{Time: 1000}, {Time: 1000}}},
-		"latency/local/tuned":       {mongostoreName: {{Time: 30}, {Time: 30}}, riverName: {{Time: 20}, {Time: 20}}},
+		"latency/remote/tuned":      {mongostoreName: {{Time: 30}, {Time: 30}}, riverName: {{Time: 20}, {Time: 20}}},
 	}
 	var text strings.Builder
 	for _, table := range noopTables {
@@ -23,11 +22,10 @@ func TestTablesCompareWithinRounds(t *testing.T) {
 	}
 	for _, want := range []string{
 		"| 32 callers, workflows/s | 1,000 | 400 | 2.50 |\n",
-		"| … commands per workflow | 5.00 |  |  |\n",
+		"| … commands each | 5.00 |  |  |\n",
 		"| 32 callers, pipelined, workflows/s | 1,130 | 400 | 2.81 (2.50 to 3.13) |\n",
-		"| 32 callers: CPU per workflow, µs | 1,500 | 1,000 | 1.50 |\n",
-		"| `flow`, 32 callers, pipelined, workflows/s | 1,130 | 1,000 | 1.13 (1.00 to 1.25) |\n",
-		"| enqueue to handler, same process, µs | 30 | 20 | 1.50 |\n",
+		"| 32 callers, pipelined, workflows/s | 1,130 | 1,000 | 1.13 (1.00 to 1.25) |\n",
+		"| enqueue to handler, another process, µs | 30 | 20 | 1.50 |\n",
 	} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("missing %q in\n%s", want, &text)
@@ -38,14 +36,7 @@ func TestTablesCompareWithinRounds(t *testing.T) {
 // A line with a misspelled name would silently be left out of its table.
 func TestEveryLineNamesAMetric(t *testing.T) {
 	check := func(groups []rowGroup, tables ...table) {
-		var names []string
-		for _, g := range groups {
-			for _, r := range g.rows {
-				for _, m := range r.metrics() {
-					names = append(names, r.name+m.name)
-				}
-			}
-		}
+		names := metricNames(groups)
 		for _, table := range tables {
 			for _, l := range table.lines {
 				if !slices.Contains(names, l.result) {
@@ -62,4 +53,15 @@ func TestEveryLineNamesAMetric(t *testing.T) {
 	for _, r := range sustained[0].rows {
 		check(sustained, sustainedTables(r)...)
 	}
+}
+
+func metricNames(groups []rowGroup) (names []string) {
+	for _, g := range groups {
+		for _, r := range g.rows {
+			for _, m := range r.metrics() {
+				names = append(names, r.name+m.name)
+			}
+		}
+	}
+	return names
 }

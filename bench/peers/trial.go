@@ -28,17 +28,14 @@ func runTrial(ctx context.Context, p peer, s scenario) (score, error) {
 		return score{}, err
 	}
 	defer q.Close()
-	if s.commitEvery == 0 {
-		if err := q.Fill(ctx, jobs.SleepJobs(s.jobs)); err != nil {
-			return score{}, err
-		}
-		if err := expectUnfinished(ctx, q, len(s.jobs)); err != nil {
-			return score{}, err
-		}
+	if err := q.Fill(ctx, jobs.SleepJobs(s.jobs)); err != nil {
+		return score{}, err
+	}
+	if err := expectUnfinished(ctx, q, len(s.jobs)); err != nil {
+		return score{}, err
 	}
 	worked, err := workBacklog(ctx, p.name, uri, s)
-	worked.commitEvery = s.commitEvery
-	got, incomplete := worked.score(s.jobs, workersPerProcess)
+	got, incomplete := worked.score(s.jobs, processes*workersPerProcess)
 	if err := errors.Join(err, incomplete); err != nil {
 		return score{}, err
 	}
@@ -66,8 +63,8 @@ func expectUnfinished(ctx context.Context, q jobs.Queue, want int) error {
 func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule, error) {
 	group, ctx := errgroup.WithContext(ctx)
 	log := newRunLog(len(s.jobs))
-	var joins []time.Time
-	group.Go(func() (err error) {
+	var start time.Time
+	group.Go(func() error {
 		var all []*workerProcess
 		for range processes {
 			p, err := spawnWorkerProcess(ctx, engine, uri)
@@ -78,31 +75,16 @@ func workBacklog(ctx context.Context, engine, uri string, s scenario) (schedule,
 			group.Go(func() error { return p.collect(log.record) })
 			all = append(all, p)
 		}
-		if joins, err = startProcesses(all, s); err != nil {
-			return err
+		start = time.Now()
+		for _, p := range all {
+			if err := p.start(); err != nil {
+				return err
+			}
 		}
 		return jobs.ReceiveN(ctx, 1, log.complete)
 	})
 	err := group.Wait()
-	return log.schedule(joins), err
-}
-
-// startProcesses starts the first process at once and the others after the scenario's delay.
-func startProcesses(all []*workerProcess, s scenario) (joins []time.Time, err error) {
-	for i, p := range all {
-		var plan commitPlan
-		if i == 0 && s.commitEvery != 0 {
-			plan = commitPlan{s.jobs, s.commitEvery}
-		}
-		if i == 1 {
-			time.Sleep(s.joinAfter)
-		}
-		joins = append(joins, time.Now())
-		if err := p.start(plan); err != nil {
-			return nil, err
-		}
-	}
-	return joins, nil
+	return log.schedule(start), err
 }
 
 // runLog collects the handler runs of all processes.
@@ -134,16 +116,10 @@ func (l *runLog) record(run handlerRun) {
 	}
 }
 
-// schedule makes all times relative to the first join. Call it after the processes have exited.
-func (l *runLog) schedule(joins []time.Time) (s schedule) {
-	if len(joins) == 0 {
-		return s
-	}
-	for _, join := range joins {
-		s.joins = append(s.joins, join.Sub(joins[0]))
-	}
+// schedule makes all times relative to the start signal. Call it after the processes have exited.
+func (l *runLog) schedule(start time.Time) (s schedule) {
 	for _, run := range l.runs {
-		s.spans = append(s.spans, handlerSpan{run.Job, run.Start.Sub(joins[0]), run.End.Sub(joins[0])})
+		s = append(s, handlerSpan{run.Job, run.Start.Sub(start), run.End.Sub(start)})
 	}
 	return s
 }

@@ -39,14 +39,11 @@ func (d dbosQueueClient) StartTimed(ctx context.Context) (jobs.TimedRun, error) 
 }
 
 // answeringWorkflow publishes each reply as an event whose key is the request.
-func answeringWorkflow(ctx dbos.Context, stepTime time.Duration) (int, error) {
+func answeringWorkflow(ctx dbos.Context, _ jobs.Payload) (int, error) {
 	for {
 		n, err := dbos.Recv[int](ctx, dbosTopic, rowTimeout)
 		if err == nil {
 			err = dbos.SetEvent(ctx, strconv.Itoa(n), 2*n)
-		}
-		if err == nil && stepTime > 0 {
-			_, err = dbos.RunAsStep(ctx, jobs.SleepingStep(stepTime))
 		}
 		if err != nil {
 			return 0, err
@@ -54,8 +51,8 @@ func answeringWorkflow(ctx dbos.Context, stepTime time.Duration) (int, error) {
 	}
 }
 
-func (d dbosQueueClient) StartAnswering(ctx context.Context, stepTime time.Duration) (ask jobs.Call, err error) {
-	handle, err := dbos.Enqueue[int](d.client, dbosQueue, answeringName, stepTime)
+func (d dbosQueueClient) StartAnswering(ctx context.Context) (ask jobs.Call, err error) {
+	handle, err := dbos.Enqueue[int](d.client, dbosQueue, answeringName, jobs.SamplePayload)
 	if err != nil {
 		return nil, err
 	}

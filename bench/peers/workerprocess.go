@@ -11,13 +11,11 @@ import (
 	"os/exec"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/execstore/mongostore/bench/peers/internal/jobs"
 )
 
 // A worker process is a copy of this program. It connects and prints readyLine, starts its workers after
-// reading a commitPlan, prints a handlerRun for each job, and stops when its input is closed.
+// reading a byte, prints a handlerRun for each job, and stops when its input is closed.
 const (
 	envWorker = "MONGOSTORE_PEERS_WORKER" // the name of the engine
 	readyLine = "ready\n"
@@ -29,12 +27,6 @@ type handlerRun struct {
 	Start, End time.Time
 }
 
-// commitPlan lists the jobs that a worker process commits through its own engine while its workers run.
-type commitPlan struct {
-	Jobs  []time.Duration
-	Every time.Duration
-}
-
 // runWorkerProcess is the main function of a worker process.
 func runWorkerProcess(ctx context.Context, engine string) error {
 	q, err := openQueue(ctx, engine, os.Getenv(envChildURI))
@@ -43,8 +35,7 @@ func runWorkerProcess(ctx context.Context, engine string) error {
 	}
 	defer q.Close()
 	fmt.Print(readyLine)
-	var plan commitPlan
-	if err := json.NewDecoder(os.Stdin).Decode(&plan); err != nil {
+	if _, err := io.ReadFull(os.Stdin, make([]byte, 1)); err != nil {
 		return fmt.Errorf("wait for the start signal: %w", err)
 	}
 	ctx, stop := context.WithCancel(ctx)
@@ -53,15 +44,7 @@ func runWorkerProcess(ctx context.Context, engine string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		stop()
 	}()
-	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return q.Work(ctx, sleepAndReport) })
-	start := time.Now()
-	for i, job := range jobs.SleepJobs(plan.Jobs) {
-		time.Sleep(time.Until(start.Add(time.Duration(i) * plan.Every)))
-		// A slow commit must not delay the next. The job can finish, and the process be stopped, before Fill returns.
-		group.Go(func() error { return q.Fill(context.WithoutCancel(ctx), []jobs.SleepJob{job}) })
-	}
-	return group.Wait()
+	return q.Work(ctx, sleepAndReport)
 }
 
 func sleepAndReport(job jobs.SleepJob) {
@@ -93,7 +76,10 @@ func spawnWorkerProcess(ctx context.Context, engine, uri string) (*workerProcess
 	return &workerProcess{cmd, in, out}, nil
 }
 
-func (p *workerProcess) start(plan commitPlan) error { return json.NewEncoder(p.in).Encode(plan) }
+func (p *workerProcess) start() error {
+	_, err := fmt.Fprintln(p.in)
+	return err
+}
 
 func (p *workerProcess) stop() { _ = p.in.Close() }
 

@@ -16,21 +16,17 @@ func workflowRow(callers int, settings jobs.FlowSettings) workloadFunc {
 		if p.name == dbosName {
 			return withDBOSWorkflows(ctx, p.peer, func(w jobs.LocalWorkflows) error { return measureWorkflows(ctx, w, callers, m) })
 		}
-		clientOptions := options.Client()
-		if callers == 1 { // monitoring costs CPU, which concurrent callers lack
-			clientOptions.SetMonitor(m.commands.monitor())
-		}
-		return withFlow(ctx, p.peer, settings, clientOptions, func(f jobs.Flow) error { return measureWorkflows(ctx, f, callers, m) })
+		return withFlow(ctx, p.peer, settings, func(f jobs.Flow) error { return measureWorkflows(ctx, f, callers, m) })
 	}
 }
 
 // withFlow calls use with a running engine on a fresh database.
-func withFlow(ctx context.Context, p peer, settings jobs.FlowSettings, opts *options.ClientOptions, use func(jobs.Flow) error) error {
+func withFlow(ctx context.Context, p peer, settings jobs.FlowSettings, use func(jobs.Flow) error) error {
 	uri, err := p.recreateDatabase(ctx, "flow")
 	if err != nil {
 		return err
 	}
-	return withFlowAt(ctx, p.name, uri, settings, opts, launchAnd(ctx, use))
+	return withFlowAt(ctx, p.name, uri, settings, options.Client(), launchAnd(ctx, use))
 }
 
 // withFlowAt calls use with an engine that is not running yet. It skips a base revision that has no workload for package flow.
@@ -97,45 +93,4 @@ func expectSuccessfulWorkflows(ctx context.Context, engine jobs.Workflows, want 
 		err = fmt.Errorf("the database has %d successful workflows, want %d", workflows, want)
 	}
 	return err
-}
-
-// signalLatency measures the time from the call of Signal to the return of Result, for runs that are suspended.
-func signalLatency(ctx context.Context, p openPeer, m *meter) error {
-	return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
-		return measureSuspendedRuns(ctx, m, f.StartWaiting)
-	})
-}
-
-// wakeRow returns a workload in which each caller signals one run after another, and waits for its result. The runs are suspended after
-// the given number of steps.
-func wakeRow(steps int) workloadFunc {
-	return func(ctx context.Context, p openPeer, m *meter) error {
-		return withFlow(ctx, p.peer, jobs.FlowSettings{}, options.Client(), func(f jobs.Flow) error {
-			next, err := startSuspendedRuns(ctx, m.jobs, func(ctx context.Context) (jobs.Call, error) { return f.StartWaitingAfter(ctx, steps) })
-			if err != nil {
-				return err
-			}
-			return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.jobs, next) })
-		})
-	}
-}
-
-// measureSuspendedRuns starts a run for each job, and then measures the latency of one call on each.
-func measureSuspendedRuns(ctx context.Context, m *meter, start func(context.Context) (jobs.Call, error)) error {
-	next, err := startSuspendedRuns(ctx, m.jobs, start)
-	if err != nil {
-		return err
-	}
-	return m.measureLatency(ctx, claimPause, next, now)
-}
-
-// startSuspendedRuns starts n runs. Each call of next makes the call that start has returned for another of them.
-func startSuspendedRuns(ctx context.Context, n int, start func(context.Context) (jobs.Call, error)) (next jobs.Call, err error) {
-	calls := make(chan jobs.Call, n)
-	err = jobs.RunConcurrently(ctx, n, func(ctx context.Context) error {
-		call, err := start(ctx)
-		calls <- call
-		return err
-	})
-	return func(ctx context.Context) error { return (<-calls)(ctx) }, err
 }

@@ -29,7 +29,7 @@ func withDBOSWorkflows(ctx context.Context, p peer, use func(jobs.LocalWorkflows
 }
 
 func withRunningDBOS(ctx context.Context, uri string, notifyInterval time.Duration, use func(jobs.LocalWorkflows) error) error {
-	running, err := (&dbosEngine{uri: uri, notifyInterval: notifyInterval}).newRuntime(ctx, func() {})
+	running, err := newDBOSRuntime(ctx, uri, notifyInterval)
 	if err != nil {
 		return err
 	}
@@ -41,7 +41,9 @@ func withRunningDBOS(ctx context.Context, uri string, notifyInterval time.Durati
 	return use(d)
 }
 
-func (d *dbosWorkflows) RunWorkflow(context.Context) (int, error) { return runFiveSteps(d.running) }
+func (d *dbosWorkflows) RunWorkflow(context.Context) (int, error) {
+	return runAndWait(d.running, fiveStepWorkflow, jobs.SamplePayload)
+}
 
 func (d *dbosWorkflows) CountStored(ctx context.Context) (workflows, checkpoints int64, err error) {
 	pool, err := pgxpool.New(ctx, d.uri)

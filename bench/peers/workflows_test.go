@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"slices"
 	"testing"
-	"time"
 )
 
 // fakeWorkflows reports fixed results. It is also a server without any usage.
@@ -14,9 +12,10 @@ type fakeWorkflows struct {
 	workflows, checkpoints int64
 }
 
-func (f fakeWorkflows) RunWorkflow(context.Context) (int, error) { return f.result, nil }
-func (f fakeWorkflows) usage(context.Context) (usage, error)     { return usage{}, nil }
-func (f fakeWorkflows) Stop()                                    {}
+func (f fakeWorkflows) RunWorkflow(context.Context) (int, error)  { return f.result, nil }
+func (f fakeWorkflows) RunWithChild(context.Context) (int, error) { return f.result, nil }
+func (f fakeWorkflows) usage(context.Context) (usage, error)      { return usage{}, nil }
+func (f fakeWorkflows) Stop()                                     {}
 
 func (f fakeWorkflows) CountStored(context.Context) (workflows, checkpoints int64, err error) {
 	return f.workflows, f.checkpoints, nil
@@ -40,19 +39,6 @@ func TestWorkflowRowVerifiesItsWork(t *testing.T) {
 	}
 }
 
-// fakeShapes records the step times of its workflows.
-type fakeShapes struct {
-	fakeWorkflows
-	stepTimes []time.Duration
-}
-
-func (f *fakeShapes) RunWithChild(context.Context) (int, error) { return f.result, nil }
-
-func (f *fakeShapes) RunSleeping(_ context.Context, stepTimes []time.Duration) (int, error) {
-	f.stepTimes = append(f.stepTimes, stepTimes...)
-	return len(stepTimes), nil
-}
-
 func TestChildRowVerifiesItsWork(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
@@ -63,29 +49,9 @@ func TestChildRowVerifiesItsWork(t *testing.T) {
 		{"wrong result", fakeWorkflows{result: 0, workflows: 4}, false},
 		{"no children", fakeWorkflows{result: 1, workflows: 2}, false},
 	} {
-		err := measureParents(t.Context(), &fakeShapes{fakeWorkflows: tc.engine}, &meter{jobs: 1})
+		err := measureParents(t.Context(), tc.engine, &meter{jobs: 1})
 		if (err == nil) != tc.isValid {
 			t.Errorf("%s: got %v", tc.name, err)
 		}
-	}
-}
-
-func TestEveryPeerGetsTheSameStepTimes(t *testing.T) {
-	draw := func() []time.Duration {
-		engine := &fakeShapes{}
-		sleeping := &sleepingWorkflows{LocalWorkflows: engine}
-		for range 20 {
-			if err := runCheckedWorkflow(t.Context(), sleeping); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return engine.stepTimes
-	}
-	got := draw()
-	if !slices.Equal(got, draw()) {
-		t.Error("two peers got different step times")
-	}
-	if slices.Min(got) > maxStepTime/10 || slices.Max(got) < maxStepTime*9/10 || slices.Max(got) > maxStepTime {
-		t.Errorf("the step times range from %s to %s, want 0 to %s", slices.Min(got), slices.Max(got), maxStepTime)
 	}
 }

@@ -27,7 +27,8 @@ type Plan struct {
 	Grace      time.Duration // how long the last jobs of a phase may take
 }
 
-// IdealSeconds returns the time that the jobs of the overload would take at the peak.
+// IdealSeconds returns the time that the jobs of the overload would take at the peak. A trial usually takes longer, because of the
+// light load that follows, and because a job from a backlog costs more than one that a commit hands over.
 func (p Plan) IdealSeconds() float64 { return overloadFactor * p.Overload.Seconds() }
 
 // TotalSeconds returns the time from the overload's start until its backlog ended, or the trial stopped waiting for that.

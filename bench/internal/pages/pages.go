@@ -28,21 +28,18 @@ func Write(root string) error {
 	}
 	blocks := []block{
 		{readmePage, "figures", formatHeadline(r)},
+		{performancePage, "members", formatComparisons(r, membersPrefix, memberLines)},
+		{benchmarksPage, "members-eight", formatComparisons(r, membersOf8Prefix, loneLines)},
+		{benchmarksPage, "standalone", formatComparisons(r, StandalonePrefix, loneLines)},
+		{benchmarksPage, "sustained", formatComparisons(r, "", sustainedLines)},
+		{benchmarksPage, "limits", formatComparisons(r, "", limitLines)},
 		{benchmarksPage, "overload", formatOverload(r)},
-		{benchmarksPage, "limits", formatLimits(r)},
-		{benchmarksPage, "streams", formatStreams(r)},
-		{benchmarksPage, "standalone", formatLone(r, StandalonePrefix)},
-		{benchmarksPage, "members-eight", formatLone(r, membersOf8Prefix)},
-		{benchmarksPage, waitsTable.block, waitsTable.formatMeasured(r)},
 	}
 	for _, t := range performanceTables {
 		blocks = append(blocks, block{performancePage, t.block, t.format(r)})
 	}
 	for _, t := range benchmarkTables {
 		blocks = append(blocks, block{benchmarksPage, t.block, t.format(r)})
-	}
-	for _, t := range sustainedTables {
-		blocks = append(blocks, block{benchmarksPage, t.block, t.formatMeasured(r)})
 	}
 	// This block is the last, because it describes the rows that the others have used.
 	blocks = append(blocks, block{performancePage, "environment", formatEnvironment(r.used)})

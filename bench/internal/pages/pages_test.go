@@ -96,7 +96,7 @@ func TestTableChoosesOneUnitPerLine(t *testing.T) {
 | e | 10 | 20 |  | 1.50 |
 | f, MiB | 28 | 26 |  | 1.50 |
 | g | 10.37 | 10.51 |  | 1.50 |
-`, table{"", peerColumns, true, lines}.format(r))
+`, table{"", []column{{mongostore, mongostore}, {river, river}, {dbos, dbos}}, true, lines}.format(r))
 	assert.Empty(t, r.missing)
 }
 
@@ -128,64 +128,19 @@ func TestOverloadShowsFailures(t *testing.T) {
 	assert.Contains(t, text, "| jobs unfinished at the end | 7 | 0 | 3 |")
 }
 
-func TestStreamsShowTheirDelaysAndCommands(t *testing.T) {
-	t.Parallel()
-	assert.Equal(t, "Not measured.\n", formatStreams(&results{}))
-	r := &results{rows: map[string]row{}}
-	r.addOwn([]ownRow{
-		{Name: "streams/delay/median", Unit: "µs", Measured: 61_000}, {Name: "streams/delay/slowest", Unit: "µs", Measured: 180_000},
-		{Name: "streams/commands", Unit: "commands per second", Measured: 120}, {Name: "streams/cancel", Unit: "µs", Measured: 900_000},
-	})
-	text := formatStreams(r)
-	assert.Contains(t, text, "| median delay, ms | 61")
-	assert.Contains(t, text, "| commands per second, both processes | 120 |")
-}
-
-func TestLimitsShowTheRowsThatWereMeasured(t *testing.T) {
-	t.Parallel()
-	assert.Equal(t, "Not measured.\n", formatLimits(&results{}))
-	root := t.TempDir()
-	write(t, root, ownResultsFile, `[{"name": "limits/slots", "unit": "%", "ours": 91.2, "floor": 100},
-		{"name": "limits/backlog/delay", "unit": "µs", "ours": 21500, "floor": 20100},
-		{"name": "limits/backlog/commands", "unit": "commands", "ours": 31, "floor": 30}]`)
-	write(t, root, peerResultsFile,
-		`{"sections": [{"rows": [{"name": "flow/limited/poll20", "unit": "per second", "medians": {"mongostore": 400, "DBOS": 700}}]}]}`)
-	r, err := readResults(root)
-	require.NoError(t, err)
-	assert.Equal(t, "|  | `flow` | compared with |"+`
-| --- | --- | --- |
-| one-step workflows per second, concurrency 20 | 400 | DBOS: 700 |
-| use of 20 slots by 200 parallel steps, % | 91 |  |
-| a run's delay while 1,000,000 runs of another key wait, ms | 21.5 | alone: 20.1 |
-| commands for that run | 31 | alone: 30 |
-`, formatLimits(r))
-	assert.Empty(t, r.missing)
-}
-
-func TestSustainedTablesShowTheRowsThatWereMeasured(t *testing.T) {
-	t.Parallel()
-	root := t.TempDir()
-	write(t, root, ownResultsFile, `[]`)
-	write(t, root, peerResultsFile, `{"sections": [{"rows": [{"name": "sustained/outbox/first", "unit": "per second",
-		"medians": {"mongostore": 400, "river": 800}, "ratios": {"river": {"median": 0.5}}}]}]}`)
-	r, err := readResults(root)
-	require.NoError(t, err)
-	assert.Contains(t, sustainedTables[0].formatMeasured(r), "--- |\n| outbox events per second, first 10 s | 400 | 800 | 0.50 |\n")
-	assert.Equal(t, "Not measured.\n", sustainedTables[1].formatMeasured(r))
-	assert.Empty(t, r.missing)
-}
-
-func TestLoneTablesShowTheRowsOfTheirServers(t *testing.T) {
+func TestComparisonsShowTheRowsOfTheirServers(t *testing.T) {
 	t.Parallel()
 	assert.Equal(t, "members/", MembersPrefix([]string{"river 8.0", "MongoDB 7.0.34"}))
 	prefix := MembersPrefix([]string{"Go 1.27", "MongoDB 8.0.23"})
 	r := &results{rows: map[string]row{
-		"flow/single": {unit: "per second", values: map[string]float64{mongostore: 130, dbos: 200}},
-		prefix + "latency/remote": {
-			unit: "µs", values: map[string]float64{mongostore: 12_000, river: 8000}, ratios: map[string]float64{river: 1.5},
-		},
+		"a":          {unit: "µs", values: map[string]float64{mongostore: 130, river: 200}},
+		prefix + "a": {unit: "µs", values: map[string]float64{mongostore: 12_000, river: 8000}, ratios: map[string]float64{river: 1.5}},
+		prefix + "b": {unit: "%", values: map[string]float64{mongostore: 91.2}},
 	}}
-	assert.Equal(t, "Not measured.\n", formatLone(r, StandalonePrefix))
-	assert.Contains(t, formatLone(r, membersOf8Prefix), "--- |\n| job's delay, another process, ms | 12.0 | river: 8.00 | 1.50 |\n")
+	assert.Equal(t, `|  | mongostore | compared with | ratio |
+| --- | --- | --- | --- |
+| a, ms | 12.0 | PostgreSQL: 8.00 | 1.50 |
+| b, % | 91 |  |  |
+`, formatComparisons(r, membersOf8Prefix, []comparison{{"a", "a", river, "PostgreSQL"}, {"b", "b", "", ""}}))
 	assert.Empty(t, r.missing)
 }

@@ -3,8 +3,6 @@ package pages
 import (
 	"slices"
 	"strings"
-
-	"github.com/execstore/mongostore/internal/testenv/markdown"
 )
 
 // The same rows are measured on several kinds of server. In the results, a prefix marks all kinds but a replica set of one member.
@@ -22,32 +20,15 @@ func MembersPrefix(versions []string) string {
 	return membersPrefix
 }
 
-var loneLines = []struct{ name, label, peer, caption string }{
-	{"write/busy", "one raw write, back to back", river, "PostgreSQL"},
-	{"flow/single", "workflows per second, one at a time", dbos, dbos},
-	{"flow/child", "a parent with one child of one step", dbos, dbos},
-	{"flow/remote/single", "separate worker: workflows per second, one at a time", dbos, dbos},
-	{"flow/remote/signal", "separate worker: `Signal` to the run's next step", dbos, dbos},
-	{"flow/remote/ask", "separate worker: `Ask`", dbos, dbos},
-	{"latency/remote", remoteLabel, river, river},
+// loneLines compare work under little load.
+var loneLines = []comparison{
+	{"write/busy", writeLabel, river, "PostgreSQL"},
+	{"flow/remote/single", "workflows per second, one at a time", dbos, dbos},
+	{"flow/remote/signal", "from `Signal` to the run's next step", dbos, dbos},
+	{"flow/remote/ask", "`Ask`", dbos, dbos},
+	{"flow/child", "a parent with one child of one step, same process", dbos, dbos},
+	{"latency/remote", "job's delay", river, river},
 }
 
-// formatLone compares work under little load with the peers, on one kind of server. It omits the lines without results.
-func formatLone(r *results, prefix string) string {
-	out := markdown.NewTable("", mongostore, "compared with", "ratio")
-	isEmpty := true
-	for _, l := range loneLines {
-		_, ok := r.rows[prefix+l.name]
-		if !ok {
-			continue
-		}
-		found := r.find(prefix+l.name, mongostore, l.peer)
-		values, unit := found.formatValues(mongostore, l.peer)
-		out.Row(strings.TrimSuffix(l.label+", "+unit, ", "), values[0], l.caption+": "+values[1], found.formatRatio(l.peer))
-		isEmpty = false
-	}
-	if isEmpty {
-		return "Not measured.\n"
-	}
-	return out.String()
-}
+// memberLines add the outbox, which a standalone server lacks.
+var memberLines = append(slices.Clip(loneLines), comparison{"outbox/latency/remote", "outbox event's delay", river, river})

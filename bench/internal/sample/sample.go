@@ -10,10 +10,9 @@ import (
 
 // Shape describes a new execution.
 type Shape struct {
-	Small          bool // the snapshot holds little more than the header, instead of about 1 KB
-	Event          bool // one pending event
-	DueTimer       bool // one timer that fires at Past
-	CancelledTimer bool // one timer that was set to Past and then cancelled
+	Small    bool // the snapshot holds little more than the header, instead of about 1 KB
+	Event    bool // one pending event
+	DueTimer bool // one timer that fires at Past
 }
 
 // Fire times that are due, and not due, during every run.

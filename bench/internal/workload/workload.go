@@ -4,7 +4,6 @@ package workload
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -61,13 +60,10 @@ func (s *Store) Create(ctx context.Context, id string, shape sample.Shape) error
 	if shape.Event {
 		changes.Emits = oneEvent
 	}
-	if shape.DueTimer || shape.CancelledTimer {
+	if shape.DueTimer {
 		changes.Timers = []mongostore.TimerOp{{Path: timerPath, FireAt: sample.Past}}
 	}
 	_, err := s.Library.Commit(ctx, order, changes)
-	if err == nil && shape.CancelledTimer {
-		_, err = s.Library.Commit(ctx, order, mongostore.Changes{Timers: []mongostore.TimerOp{{Path: timerPath, Cancel: true}}})
-	}
 	return err
 }
 
@@ -96,19 +92,6 @@ func (s *Store) Load(ctx context.Context, id string) error {
 	return order.Check(id)
 }
 
-// LoadForEvent loads an execution for an event that it has not processed.
-func (s *Store) LoadForEvent(ctx context.Context, id string) error {
-	var order Order
-	seen, err := s.Library.LoadForEvent(ctx, id, "a new event", &order)
-	switch {
-	case err != nil:
-		return err
-	case seen:
-		return errors.New("a new event was reported as processed")
-	}
-	return order.Check(id)
-}
-
 // Check returns an error unless o holds the complete execution id.
 func (o *Order) Check(id string) error {
 	if o.ID != id || o.Notes != sample.Order.Notes {
@@ -117,30 +100,15 @@ func (o *Order) Check(id string) error {
 	return nil
 }
 
-// Update changes an execution's snapshot for a new event ID.
-func (s *Store) Update(ctx context.Context, id string) error {
-	var order Order
-	_, err := s.Library.Update(ctx, id, &order, mongostore.UpdateOptions{EventID: sample.NewID()}, func(*mongostore.Changes) error {
-		order.Total++
-		return nil
-	})
-	return err
-}
-
 // Drain delivers all due entries to no-op handlers, with a new relay and the zero RelayConfig.
 func (s *Store) Drain(ctx context.Context) (int, error) {
-	relay, err := NewRelay(s.Library, func() {})
+	relay, err := s.Library.NewRelay(mongostore.Handlers{
+		Outbox: func(context.Context, mongostore.OutboxEntry) error { return nil },
+		Spawn:  func(context.Context, mongostore.SpawnEntry) error { return nil },
+		Timer:  func(context.Context, mongostore.Timer) error { return nil },
+	}, mongostore.RelayConfig{})
 	if err != nil {
 		return 0, err
 	}
 	return relay.Drain(ctx)
-}
-
-// NewRelay returns a relay with the zero RelayConfig whose handlers only call delivered.
-func NewRelay(store *mongostore.Store, delivered func()) (*mongostore.Relay, error) {
-	return store.NewRelay(mongostore.Handlers{
-		Outbox: func(context.Context, mongostore.OutboxEntry) error { delivered(); return nil },
-		Spawn:  func(context.Context, mongostore.SpawnEntry) error { delivered(); return nil },
-		Timer:  func(context.Context, mongostore.Timer) error { delivered(); return nil },
-	}, mongostore.RelayConfig{})
 }

@@ -54,3 +54,15 @@ func (w *workflows) StartParent(ctx context.Context, n int) (finish jobs.Call, e
 	}
 	return w.signalAndExpect(lastID, handle, n), w.waitUntilSuspended(ctx, id)
 }
+
+func (w *workflows) runOneChild(c *flow.Context, input jobs.Payload) (int, error) {
+	return flow.RunChild(c, w.child, c.ChildID("only"), input)
+}
+
+func (w *workflows) RunWithChild(ctx context.Context) (int, error) {
+	handle, err := w.oneChild.Start(ctx, rand.Text(), jobs.SamplePayload)
+	if err != nil {
+		return 0, err
+	}
+	return handle.Result(ctx)
+}

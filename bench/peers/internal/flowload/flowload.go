@@ -29,16 +29,9 @@ type workflows struct {
 	cancel   func()
 	running  sync.WaitGroup
 
-	fiveSteps, await, limited, child *flow.Workflow[jobs.Payload, int]
-	awaitAfterSteps                  *flow.Workflow[int, int]
-	answer                           *flow.Workflow[time.Duration, int]
-	parent                           *flow.Workflow[family, int]
-	oneChild                         *flow.Workflow[jobs.Payload, int]
-	sleeping                         *flow.Workflow[[]time.Duration, int]
-	timed                            *flow.Workflow[jobs.Payload, time.Time]
-	actions                          *flow.Workflow[jobs.Payload, int]
-	limitedStep                      *flow.Workflow[jobs.Payload, time.Time]
-	slow                             *flow.Workflow[slowStep, time.Time]
+	fiveSteps, await, limited, child, oneChild, answer *flow.Workflow[jobs.Payload, int]
+	timed, clock                                       *flow.Workflow[jobs.Payload, time.Time]
+	parent                                             *flow.Workflow[family, int]
 }
 
 const limitName = "jobs"
@@ -54,17 +47,13 @@ func Open(ctx context.Context, db *mongo.Database, settings jobs.FlowSettings) (
 	}
 	w.fiveSteps = flow.Register(w.engine, "ship", w.runFiveSteps)
 	w.await = flow.Register(w.engine, "await", awaitSignal)
-	w.awaitAfterSteps = flow.Register(w.engine, "await-after-steps", awaitSignalAfterSteps)
 	w.limited = flow.Register(w.engine, "limited", w.runLimitedStep)
 	w.answer = flow.Register(w.engine, "answer", answerForever)
 	w.parent = flow.Register(w.engine, "parent", w.runParent)
 	w.child = flow.Register(w.engine, "child", runChild)
 	w.oneChild = flow.Register(w.engine, "one-child", w.runOneChild)
-	w.sleeping = flow.Register(w.engine, "sleeping", runSleepingSteps)
 	w.timed = flow.Register(w.engine, "timed", reportStepAfterSignal)
-	w.actions = registerThreeActions(w.engine)
-	w.limitedStep = flow.Register(w.engine, "limited-step", reportLimitedStep)
-	w.slow = flow.Register(w.engine, "slow", runSlowStep)
+	w.clock = flow.Register(w.engine, "clock", reportStep)
 	return w, w.engine.Setup(ctx)
 }
 

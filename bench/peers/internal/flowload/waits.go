@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"strconv"
 	"time"
 
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -23,34 +22,6 @@ func awaitSignal(c *flow.Context, _ jobs.Payload) (int, error) {
 	return payload.Cents, err
 }
 
-func (w *workflows) StartWaiting(ctx context.Context) (finish jobs.Call, err error) {
-	id := rand.Text()
-	handle, err := w.await.Start(ctx, id, jobs.SamplePayload)
-	if err != nil {
-		return nil, err
-	}
-	return w.signalAndExpect(id, handle, jobs.SamplePayload.Cents), w.waitUntilSuspended(ctx, id)
-}
-
-func awaitSignalAfterSteps(c *flow.Context, steps int) (int, error) {
-	for i := range steps {
-		_, err := flow.Step(c, strconv.Itoa(i), func(context.Context) (jobs.Payload, error) { return jobs.SamplePayload, nil })
-		if err != nil {
-			return 0, err
-		}
-	}
-	return awaitSignal(c, jobs.Payload{})
-}
-
-func (w *workflows) StartWaitingAfter(ctx context.Context, steps int) (finish jobs.Call, err error) {
-	id := rand.Text()
-	handle, err := w.awaitAfterSteps.Start(ctx, id, steps)
-	if err != nil {
-		return nil, err
-	}
-	return w.signalAndExpect(id, handle, jobs.SamplePayload.Cents), w.waitUntilSuspended(ctx, id)
-}
-
 func (w *workflows) signalAndExpect(id string, handle *flow.Handle[int], want int) jobs.Call {
 	return func(ctx context.Context) error {
 		if err := w.engine.Signal(ctx, id, signalName, jobs.SamplePayload, ""); err != nil {
@@ -62,38 +33,30 @@ func (w *workflows) signalAndExpect(id string, handle *flow.Handle[int], want in
 
 func double(n int) int { return 2 * n }
 
-func answerForever(c *flow.Context, stepTime time.Duration) (int, error) {
-	sleep := func(context.Context) (int, error) { time.Sleep(stepTime); return 0, nil }
-	for i := 0; ; i++ {
+func answerForever(c *flow.Context, _ jobs.Payload) (int, error) {
+	for {
 		err := flow.Answer(c, requestName, 0, double)
-		if err == nil && stepTime > 0 {
-			_, err = flow.Step(c, strconv.Itoa(i), sleep)
-		}
 		if err != nil {
 			return 0, err
 		}
 	}
 }
 
-func (w *workflows) StartAnswering(ctx context.Context, stepTime time.Duration) (ask jobs.Call, err error) {
+func (w *workflows) StartAnswering(ctx context.Context) (ask jobs.Call, err error) {
 	id := rand.Text()
 	sent := 0
-	if _, err := w.answer.Start(ctx, id, stepTime); err != nil {
+	if _, err := w.answer.Start(ctx, id, jobs.SamplePayload); err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context) error {
 		sent++
-		return w.askToDouble(ctx, id, sent)
+		var reply int
+		err := w.engine.Ask(ctx, id, requestName, sent, rand.Text(), &reply)
+		if err == nil && reply != double(sent) {
+			err = fmt.Errorf("a run replied %d, want %d", reply, double(sent))
+		}
+		return err
 	}, w.waitUntilSuspended(ctx, id)
-}
-
-func (w *workflows) askToDouble(ctx context.Context, id string, n int) error {
-	var reply int
-	err := w.engine.Ask(ctx, id, requestName, n, rand.Text(), &reply)
-	if err == nil && reply != double(n) {
-		err = fmt.Errorf("a run replied %d, want %d", reply, double(n))
-	}
-	return err
 }
 
 // waitUntilSuspended also waits until the run exists.

@@ -10,8 +10,8 @@ import (
 	"github.com/execstore/mongostore/bench/internal/harness"
 )
 
-// Engine runs one peer on its own database, and is idle between calls. Methods that take a Meter do their
-// setup and cleanup outside the measurement, and measure nothing if the engine has no such workload.
+// Engine runs mongostore or river on its own database, and is idle between calls. Methods that take a Meter do their
+// setup and cleanup outside the measurement.
 type Engine interface {
 	// Enqueue stores one job.
 	Enqueue(ctx context.Context) error
@@ -19,8 +19,6 @@ type Engine interface {
 	Drain(ctx context.Context, m Meter) error
 	// RunChains runs five-step workflows in which each step is triggered by the previous step's write.
 	RunChains(ctx context.Context, m Meter) error
-	// RunSteps runs workflows as functions that persist each of their five steps.
-	RunSteps(ctx context.Context, m Meter) error
 	// Publish stores each job in a transaction of its own.
 	Publish(ctx context.Context, m Meter) error
 	// DrainPublished is like Drain, for the jobs that Publish stored.

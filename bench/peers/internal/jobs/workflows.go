@@ -17,8 +17,6 @@ type Workflows interface {
 // LocalWorkflows is an engine that executes workflows in the caller's process.
 type LocalWorkflows interface {
 	Workflows
-	// RunSleeping is like RunWorkflow, with a SleepingStep for each duration.
-	RunSleeping(ctx context.Context, stepTimes []time.Duration) (int, error)
 	// RunWithChild is like RunWorkflow, for a parent that returns the result of one child of one step.
 	RunWithChild(ctx context.Context) (int, error)
 }
@@ -28,9 +26,8 @@ type RemoteWorkflows interface {
 	Workflows
 	// StartTimed starts a run and returns when the run waits for a signal.
 	StartTimed(ctx context.Context) (TimedRun, error)
-	// StartAnswering starts a run and returns when the run waits for a request. If stepTime is positive, a step of that
-	// duration follows each reply. The function ask sends a request and waits for its reply.
-	StartAnswering(ctx context.Context, stepTime time.Duration) (ask Call, err error)
+	// StartAnswering starts a run and returns when the run waits for a request. The function ask sends a request and waits for its reply.
+	StartAnswering(ctx context.Context) (ask Call, err error)
 }
 
 // TimedRun is a run that waits for a signal, and then returns the result of the step ReadClock.
@@ -41,14 +38,6 @@ type TimedRun struct {
 
 // ReadClock is a step that returns the time at which it began.
 func ReadClock(context.Context) (time.Time, error) { return time.Now(), nil }
-
-// SleepingStep returns a step that takes the given time.
-func SleepingStep(stepTime time.Duration) Step {
-	return func(context.Context) (Payload, error) {
-		time.Sleep(stepTime)
-		return SamplePayload, nil
-	}
-}
 
 // LimitedQueue holds workflows of one step, of which at most LimitedConcurrency execute at once.
 type LimitedQueue interface {
@@ -76,33 +65,13 @@ type FlowSettings struct {
 // Call is a call on a run that an earlier method has prepared. It checks its own result.
 type Call = func(context.Context) error
 
-// Delays has methods that each execute one run, and return a delay within it.
-type Delays interface {
-	// TimeLimitedStep returns the time from the return of Start to a step that needs a slot. It requires FlowSettings.LimitedStep.
-	TimeLimitedStep(ctx context.Context) (time.Duration, error)
-	// TimeStartInTransaction starts a run with InDriverTransaction, and returns the time from the commit to the run's step.
-	TimeStartInTransaction(ctx context.Context) (time.Duration, error)
-	// TimeResult returns the time from the end of a run's only step until Result returns.
-	TimeResult(ctx context.Context, stepTime time.Duration) (time.Duration, error)
-	// TimeAsk returns the duration of Ask, which it calls when another branch of the run has been in a step for the given time.
-	TimeAsk(ctx context.Context, after time.Duration) (time.Duration, error)
-	// TimeCancel returns the time from the call of Cancel to the end of an interruptible step, which has executed for the given time.
-	TimeCancel(ctx context.Context, after time.Duration) (time.Duration, error)
-}
-
 // Flow is package flow of any revision. Until Launch is called, it only starts runs and waits for them, as a web server does.
 type Flow interface {
 	LocalWorkflows
 	RemoteWorkflows
 	LimitedQueue
-	Delays
-	// RunActions starts a run of three actions, and waits for its result.
-	RunActions(ctx context.Context) error
-	// StartWaiting starts a run and returns when the run is suspended in WaitForSignal. The function finish sends the
-	// signal and waits for the run's result.
-	StartWaiting(ctx context.Context) (finish Call, err error)
-	// StartWaitingAfter is like StartWaiting, for a run that first executes the given number of steps.
-	StartWaitingAfter(ctx context.Context, steps int) (finish Call, err error)
+	// TimeStartInTransaction starts a run with InDriverTransaction, and returns the time from the commit to the run's step.
+	TimeStartInTransaction(ctx context.Context) (time.Duration, error)
 	// RunChildren starts a run with a Map of n children of one step, and waits for its result.
 	RunChildren(ctx context.Context, n int) error
 	// StartParent is like RunChildren, but returns when the run is suspended and waits for a further child. The function

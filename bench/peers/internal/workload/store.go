@@ -136,20 +136,6 @@ func (w *workflow) advance() {
 	}
 }
 
-// RunSteps commits each workflow once at its start and once per step.
-func (o *engine) RunSteps(ctx context.Context, m jobs.Meter) error {
-	one := func(ctx context.Context) error {
-		w := newWorkflow()
-		_, err := o.store.Commit(ctx, w, mongostore.Changes{})
-		for w.Done < jobs.StepsPerWorkflow && err == nil {
-			w.advance()
-			_, err = o.store.Commit(ctx, w, mongostore.Changes{Trace: jobs.SamplePayload})
-		}
-		return err
-	}
-	return m.Measure(ctx, func() error { return jobs.RunConcurrently(ctx, m.Jobs(), one) })
-}
-
 func (o *engine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
 	stop, err := o.startRelay(ctx, func(context.Context, mongostore.OutboxEntry) error { started(); return nil })
 	return &jobs.Worker{Submit: o.Enqueue, Stop: stop}, err
