@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// BenchmarkUpdateAfterManyEvents produces the table in docs/benchmarks.md#handled-events. Nothing else may use the server.
+// BenchmarkUpdateAfterManyEvents produces the figures in docs/benchmarks.md#handled-events. Nothing else may use the server.
 func BenchmarkUpdateAfterManyEvents(b *testing.B) {
 	const rounds, calls = 9, 300
 	server := mongotest.ReplicaSet(b)

@@ -63,6 +63,8 @@ func measureLoad(t *testing.T, cluster *mongotest.ShardedCluster, shards int, la
 		require.GreaterOrEqual(t, l.documents, 1000/float64(shards), "shard %d lacks its share", i)
 	}
 	polls, counters, bell := w.sharedCommands()
+	// The capacity model of the docs takes these counts from four shards. Its `primary` is the counter writes plus the bell commands, and its
+	// `own` is the operations of all shards, minus `primary` and four times the polls. With ranges, a poll reaches one shard, so it is `own`.
 	t.Logf("busiest shard: %.0f; all shards: %.0f; sent: %.0f polls, %.1f counter writes, %.0f bell commands",
 		busiest, total, float64(len(polls))*scale, counters*scale, bell*scale)
 	if layout.seqBlock > 0 {

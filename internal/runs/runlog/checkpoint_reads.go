@@ -58,6 +58,7 @@ func parseCheckpoints(g GenerationID, docs []bson.Raw, err error) ([]*Checkpoint
 //
 // The cache does not make the cost of an activation constant. The server still computes a checksum over all checkpoints, and the replay
 // still visits each one. Each activation also fetches the run's snapshot, which holds the input and the unread signals.
+// The server still examines every checkpoint, because an engine that executed the run earlier may have stored one late.
 func (s *Store) ReadHistory(ctx context.Context, g GenerationID, cached *History) (h *History, err error) {
 	var missing []*Checkpoint
 	var agrees bool
