@@ -80,7 +80,7 @@ SHARDED_FLOW     = TestWorkflowContinuesOnAnotherEngine|TestLostReply.*|TestRete
 SHARDED_OUTBOX   = TestAppend|TestClaim|TestRequeue|TestRepair|TestOrderBehindARouter|TestTakeover|TestTransactionalHandlers
 
 # The core tests, which test/core and test/driver run: those that depend most on the server's version or on the driver's.
-CORE_TESTS = TestContract/^(Standalone|ReplicaSet)$$/(Commit|Conflict|Load|Claims|Timers|Transactions|Outcome) \
+CORE_TESTS = TestContract/^(Standalone|ReplicaSet)$$/(Commit|Conflict|Load|Claims|Timers|Transactions|^Outcome$$|^OutcomeReplicated$$) \
 	TestNothingIsAcknowledged TestWriteConcernMatchesTopology TestWriteWhenHelloIsLost WriteOnlyUser \
 	^TestAppend$$ ^TestClaim$$ ^TestFinish$$ ^TestTransaction$$ ^TestTransactionalHandlers$$ ^TestServerErrorsInATransaction$$ \
 	TestWorkflowContinues ^TestLostReply TestCheckpointQueryCost TestLimitQueryCost TestTransactionKeepsOnly TestSignalsBeforeDuring \
@@ -260,7 +260,7 @@ test/driver: ## run test/core with the newest driver, which go mod tidy selects 
 	@mkdir -p .bin && cp go.mod .bin/driver.mod && cp go.sum .bin/driver.sum
 	@$(GO) get -modfile .bin/driver.mod go.mongodb.org/mongo-driver/v2/mongo@latest
 	@echo "mongostore: testing with $$($(GO) list -modfile .bin/driver.mod -m go.mongodb.org/mongo-driver/v2)"
-	@$(MAKE) --no-print-directory test/core TESTFLAGS='-modfile .bin/driver.mod $(TESTFLAGS)'
+	@$(MAKE) --no-print-directory test/core TOPOLOGY=standalone TESTFLAGS='-modfile .bin/driver.mod $(TESTFLAGS)'
 
 .PHONY: cover cover/check
 cover: ## run test and test/large, and fail if coverage of the root package, outbox or flow is below COVERAGE percent
@@ -291,8 +291,13 @@ FAULT_TESTS_sharded = -run '^TestShardedCluster$$' ./tests/faults
 FAULT_TESTS_flow    = -run '^TestFlowSurvivesKills$$' ./tests/faults
 FAULT_TESTS_limits  = -run '^TestLimitsSurviveKills$$' ./tests/faults
 
+# A report replaces the last one of its scenario, unless the manual shows both variants.
+FAULT_VARIANT_sharded = $(MONGOSTORE_TEST_VERSION)
+FAULT_VARIANT_flow    = $(TOPOLOGY)
+FAULT_VARIANT_limits  = $(TOPOLOGY)
+
 .PHONY: test/faults
-test/faults: REPORT = $(CURDIR)/.bin/faults-$(SCENARIO)-$(TOPOLOGY)$(MONGOSTORE_TEST_VERSION:%=-%).jsonl
+test/faults: REPORT = $(CURDIR)/.bin/faults-$(SCENARIO)$(FAULT_VARIANT_$(SCENARIO):%=-%).jsonl
 test/faults: FAULT_ENV = $(FAULT_ENV_$(SCENARIO)) MONGOSTORE_TEST_DURATION=$(DURATION) MONGOSTORE_TEST_REPORT=$(REPORT)
 test/faults: IS_ORDINARY = $(filter default-10s,$(SCENARIO)-$(DURATION))
 test/faults: FAULT_FLAGS = -timeout $(if $(IS_ORDINARY),20m,8h) $(TESTFLAGS)
@@ -300,7 +305,7 @@ test/faults: ## inject server, network and process faults, and check that nothin
 	@$(if $(FAULT_TESTS_$(SCENARIO)),,$(error SCENARIO must be kills, sharded, flow or limits))
 	@echo "mongostore: building the fault suite"
 	@$(TOOLS) && rm -f $(REPORT)
-	@$(FAULT_ENV) $(DEFER_ELECTIONS) $(TEST) faults -parallel $(if $(IS_ORDINARY),4,2) $(FAULT_FLAGS) $(FAULT_TESTS_$(SCENARIO))
+	@$(FAULT_ENV) $(DEFER_ELECTIONS) $(TEST) faults -parallel $(if $(IS_ORDINARY),4,2) $(FAULT_TESTS_$(SCENARIO)) $(FAULT_FLAGS)
 	@$(FAULT_ENV) $(call run_elections,faults,$(FAULT_FLAGS))
 
 .PHONY: test/hosts
@@ -323,9 +328,10 @@ test/mutants: ## inject bugs one at a time, and check that a test detects each
 .PHONY: reliability
 reliability: ## run all recorded fault tests, and regenerate their figures in the manual and the README; needs what test/hosts needs
 	@rm -f .bin/faults-*.jsonl
+	@$(MAKE) --no-print-directory test/hosts HOSTS=long SKIPS=/dev/null
 	@for scenario in default kills sharded flow limits; do $(MAKE) --no-print-directory test/faults SCENARIO=$$scenario || exit; done
 	@MONGOSTORE_TEST_VERSION=8.0.23 MONGOSTORE_TEST_SERVER=conda $(MAKE) --no-print-directory test/faults SCENARIO=sharded
-	@$(MAKE) --no-print-directory test/mutants test/hosts HOSTS=long
+	@$(MAKE) --no-print-directory test/mutants
 	@$(GO) run ./scripts/faultreport .bin/faults-*.jsonl
 
 ## Benchmarks

@@ -91,8 +91,7 @@ jobs:
           start 27118 --replSet rs0 &
           mongosh 'mongodb://127.0.0.1:27118/?directConnection=true&serverSelectionTimeoutMS=60000' \
             --eval 'rs.initiate({_id: "rs0", members: [{_id: 0, host: "127.0.0.1:27118"}]})'
-          go test -short -timeout 30m -skip TestDatabaseStartsReplicaSetByDefault . ./mongostoretest
-          go test -short -run 'Batch|Queued|GroupCommit|LateReply' ./tests/costs
+          go test -short -timeout 30m -skip TestDatabaseStartsReplicaSetByDefault . ./tests/costs ./mongostoretest
           go test -run 'Example|CancelGuard|SnapshotBytes|OnlyAShutdown|ChildTakesTheOutcome|WaitersPoll|OnlyAQuietEngine' ./flow
       - name: Test the removal of containers, with a fake docker command
         run: go test -run 'TestContainerIsRemoved|TestAdviceOnWindows' ./internal/testenv/mongod
