@@ -153,9 +153,6 @@ func (p peer) databaseName(kind string) string {
 }
 
 func (all samples) add(row, peer string, got sample) {
-	if got == (sample{}) { // the peer does not support this row
-		return
-	}
 	if all[row] == nil {
 		all[row] = map[string][]sample{}
 	}

@@ -23,12 +23,12 @@ import (
 
 func localLatency(ctx context.Context, s openPeer, m *meter) error {
 	starts := make(chan time.Time, 1)
-	w, err := s.engine.StartWorker(ctx, func() { starts <- time.Now() })
+	stop, err := s.engine.StartWorker(ctx, func() { starts <- time.Now() })
 	if err != nil {
 		return err
 	}
-	defer w.Stop()
-	return m.measureLatency(ctx, idlePause, w.Submit, func() (time.Time, error) {
+	defer stop()
+	return m.measureLatency(ctx, idlePause, s.engine.Enqueue, func() (time.Time, error) {
 		select {
 		case at := <-starts:
 			return at, nil
@@ -147,17 +147,17 @@ func runChild(ctx context.Context, name string) error {
 	}
 	defer engine.Close()
 	printTime := func() { fmt.Println(time.Now().UnixNano()) }
-	w, err := startChildWorker(ctx, engine, printTime)
+	stop, err := startChildWorker(ctx, engine, printTime)
 	if err != nil {
 		return err
 	}
-	defer w.Stop()
+	defer stop()
 	printTime()
 	_, err = io.Copy(io.Discard, os.Stdin)
 	return err
 }
 
-func startChildWorker(ctx context.Context, engine jobs.Engine, started func()) (*jobs.Worker, error) {
+func startChildWorker(ctx context.Context, engine jobs.Engine, started func()) (func(), error) {
 	if os.Getenv(envChildOutbox) != "" {
 		return startOutboxWorker(ctx, engine, started)
 	}

@@ -60,11 +60,10 @@ func waitUntilHandled(ctx context.Context, service jobs.Service) error {
 	}
 }
 
-func startOutboxWorker(ctx context.Context, engine jobs.Engine, started func()) (*jobs.Worker, error) {
+func startOutboxWorker(ctx context.Context, engine jobs.Engine, started func()) (func(), error) {
 	service, err := engine.(jobs.Services).OpenOutboxService(ctx)
 	if err != nil {
 		return nil, err
 	}
-	stop, err := service.StartWorker(ctx, started, func() {})
-	return &jobs.Worker{Submit: service.Submit, Stop: stop}, err
+	return service.StartWorker(ctx, started, func() {})
 }

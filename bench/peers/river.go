@@ -131,12 +131,12 @@ func (r *riverEngine) RunChains(ctx context.Context, m jobs.Meter) error {
 	})
 }
 
-func (r *riverEngine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
+func (r *riverEngine) StartWorker(ctx context.Context, started func()) (func(), error) {
 	client, _, err := r.newWorkerClient(1000, started)
 	if err != nil {
 		return nil, err
 	}
-	return &jobs.Worker{Submit: r.Enqueue, Stop: func() { r.stop(client) }}, client.Start(ctx)
+	return func() { r.stop(client) }, client.Start(ctx)
 }
 
 func (r *riverEngine) stop(client *river.Client[pgx.Tx]) {

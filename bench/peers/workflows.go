@@ -29,18 +29,14 @@ func withFlow(ctx context.Context, p peer, settings jobs.FlowSettings, use func(
 	return withFlowAt(ctx, p.name, uri, settings, options.Client(), launchAnd(ctx, use))
 }
 
-// withFlowAt calls use with an engine that is not running yet. It skips a base revision that has no workload for package flow.
+// withFlowAt calls use with an engine that is not running yet.
 func withFlowAt(ctx context.Context, name, uri string, s jobs.FlowSettings, opts *options.ClientOptions, use func(jobs.Flow) error) error {
-	open := flowOpeners[name]
-	if open == nil {
-		return nil
-	}
 	db, err := workload.Connect(uri, opts)
 	if err != nil {
 		return err
 	}
 	defer workload.Disconnect(db)
-	engine, err := open(ctx, db, s)
+	engine, err := flowOpeners[name](ctx, db, s)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ type Engine interface {
 	// DrainPublished is like Drain, for the jobs that Publish stored.
 	DrainPublished(ctx context.Context, m Meter) error
 	// StartWorker starts processing jobs, and calls started at the beginning of each job.
-	StartWorker(ctx context.Context, started func()) (*Worker, error)
+	StartWorker(ctx context.Context, started func()) (stop func(), err error)
 	Close()
 }
 
@@ -40,12 +40,6 @@ type Meter interface {
 	Jobs() int
 	// Measure calls run and records its cost per job.
 	Measure(ctx context.Context, run func() error) error
-}
-
-// Worker is an engine that is processing jobs.
-type Worker struct {
-	Submit func(context.Context) error // submits a job from the worker's own process
-	Stop   func()
 }
 
 const (

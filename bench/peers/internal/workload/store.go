@@ -136,9 +136,8 @@ func (w *workflow) advance() {
 	}
 }
 
-func (o *engine) StartWorker(ctx context.Context, started func()) (*jobs.Worker, error) {
-	stop, err := o.startRelay(ctx, func(context.Context, mongostore.OutboxEntry) error { started(); return nil })
-	return &jobs.Worker{Submit: o.Enqueue, Stop: stop}, err
+func (o *engine) StartWorker(ctx context.Context, started func()) (func(), error) {
+	return o.startRelay(ctx, func(context.Context, mongostore.OutboxEntry) error { started(); return nil })
 }
 
 func (o *engine) newRelay(handle outboxHandler) (*mongostore.Relay, error) {
