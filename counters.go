@@ -279,6 +279,8 @@ func (s *Store) AfterRestore(ctx context.Context) error {
 	return nil
 }
 
+// restartCounter raises, creates or repairs a counter. That invalidates the executions' ranges, but a Store that has already committed can
+// go on using a restored range. So no process may start before AfterRestore has returned.
 func (s *Store) restartCounter(ctx context.Context, kind document.Kind) error {
 	ctx, cancel := s.withOpTimeout(ctx)
 	defer cancel()

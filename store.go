@@ -90,6 +90,8 @@ func New(client *mongo.Client, cfg Config) (*Store, error) {
 	s.movedIDs = journaled.Collection(cfg.Prefix + document.MovedIDsCollection)
 	_, s.usesJSON = cfg.Codec.(jsonCodec)
 	s.initBatchers(batch.Config{})
+	// All processes must stop before SeqBlock is raised above 1. A process that reserves numbers cannot know which numbers the processes
+	// with the old setting issue meanwhile.
 	s.seqAllocator = sequence.New(newSequenceCounters(s), cfg.SeqBlock)
 	s.rangeAllocators = newRangeAllocators(s)
 	s.notifier = notify.New(db, cfg.Prefix, cfg.Logger)

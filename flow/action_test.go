@@ -943,7 +943,7 @@ func TestCodecCoversTheValuesOfActions(t *testing.T) {
 	})
 }
 
-// The documents of this test pin docs/storage-format.md. Never change them: this stored run must always continue.
+// The documents of this test pin the stored format. Never change them: this stored run must always continue.
 func TestStoredRunContinuesToUndo(t *testing.T) {
 	withSaga(t, func(t *testing.T, s *saga) {
 		const snapshot = `{"id":"r","definition_id":"w","status":"RETRYING","version":3,"generation":"010000000000000000000000",

@@ -76,6 +76,8 @@ func (p *repair) plan(ctx context.Context) error {
 
 // load reads the run, checks that it is paused and not leased, and then reads its checkpoints. If the check came last, an engine could add
 // a checkpoint after the read and release the run, and the repair would miss that checkpoint.
+//
+// Even a resolve is refused under a lease. An engine that is retrying a step does not read the checkpoints again, and would miss it.
 func (p *repair) load(ctx context.Context) error {
 	r := new(run)
 	if err := p.runs.Load(ctx, p.args.Run, r); err != nil {

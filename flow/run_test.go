@@ -15,7 +15,7 @@ import (
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 )
 
-// The documents below pin docs/storage-format.md. Never change them: these stored runs must always continue.
+// The documents below pin the stored format. Never change them: these stored runs must always continue.
 
 const storedParent = `{"id":"order-1","definition_id":"order","status":"RETRYING","version":3,
 	"generation":"659200800102030405060708","input":{"json":"21"},

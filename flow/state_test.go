@@ -681,7 +681,7 @@ func TestRunKeepsOneMiBOfReplies(t *testing.T) {
 	})
 }
 
-// The members in this test pin docs/storage-format.md. The run no longer remembers their keys in any other way.
+// The members in this test pin the stored form of requests. The run no longer remembers their keys in any other way.
 func TestStoredRequestsDeduplicateAndAreLimited(t *testing.T) {
 	mongotest.SkipIfShort(t, "sends many commands")
 	withAskedRun(t, func(t *testing.T, r *askedRun) {

@@ -17,7 +17,7 @@ import (
 //
 // Each attempt of a step is a span named "step <name>", which the step's ctx carries. Its parent is the span of the request that started
 // the run. If there is no such span, or if NewTraces is set, the attempt starts a new trace. An error or a panic sets the span's status and
-// error.type, unless the error follows an interruption by Cancel, Terminate or a timeout.
+// error.type, unless the error follows an interruption by Cancel, Terminate or the run's timeout.
 //
 // Actions, their undo functions and flow.Keep have spans too. Waits and replayed steps have none. See docs/observability.md#spans-of-steps.
 func (t Telemetry) StepInterceptor(ctx context.Context, step flow.StepInfo, next func(context.Context) error) (err error) {

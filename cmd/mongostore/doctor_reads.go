@@ -23,7 +23,8 @@ const journalIntervalAdvice = "if the shard has one member, start it with --jour
 
 // checkLinearizableReads finds shards on which Store.Load is slow. On an idle shard whose replica set has one member, a linearizable read
 // waits for the periodic flush of the journal. The check times such reads instead of reading the server's flush interval, which would need
-// a cluster privilege. It reports only notes, because slow reads break no guarantee.
+// a cluster privilege. It reports only notes, because slow reads break no guarantee. It can miss the delay while the shard receives
+// writes.
 func checkLinearizableReads(ctx context.Context, x *checkup) error {
 	probes := []shardkey.Probe{{Collection: x.probedCollection(), Filter: matchNothingOnAllShards}}
 	if x.cluster != nil && len(x.cluster.Probes) > 0 {

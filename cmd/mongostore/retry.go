@@ -19,7 +19,8 @@ var retryCmd = subcommand{
 	defineFlags:  retryCommand,
 	changesData:  true,
 	summary:      "retry failing work now instead of after its backoff",
-	help:         executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue.\n",
+	help: executionOrEntryHelp + "  Timers keep their times. For dead letters, use requeue. But -all and -cause\n" +
+		"  also requeue a run that was dead-lettered during a backoff.\n",
 }
 
 func retryCommand(flags *flag.FlagSet) commandFunc {

@@ -33,7 +33,7 @@ import (
 // @weekly, @daily, @midnight and @hourly.
 //
 // When the clock changes, skipped times run once, at the end of the gap, and repeated times run only the first time. An expression that
-// matches all 24 hours follows real time instead. See docs/flow/schedules.md#cron-expressions.
+// matches all 24 hours follows real time instead. See docs/flow/schedules.md#time-zones.
 //
 // Returns a *mongostore.ValidationError if loc is nil, or if spec is malformed, never matches or has over 1,024 bytes. It also rejects a
 // step that is longer than its field, such as "*/90" for minutes, a "TZ=" prefix, and @every.

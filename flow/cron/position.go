@@ -82,6 +82,9 @@ func (s schedule) planAfterEdit(state *runformat.CronState, old runformat.CronSt
 
 // planNext sets state.Next. If this engine's time zone data maps the next wall time to an instant at or before state.After, planNext
 // converts that wall time with oldOffset, the earlier offset from UTC, instead.
+//
+// If the offset has moved forward by at least the largest gap between the schedule's times, the schedule can thus keep its old instants
+// permanently. It still repeats and skips nothing.
 func (s schedule) planNext(state *runformat.CronState, oldOffset time.Duration) {
 	if s.followsRealTime() {
 		state.AfterLocal = time.Time{}

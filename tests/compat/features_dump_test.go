@@ -16,7 +16,7 @@ const (
 )
 
 // dumpedFeatures has, by collection and ID, a part of each snapshot that the features database must hold. Without this check, a
-// fixture could miss its state and still reach its end. docs/storage-format.md#workflows describes the members.
+// fixture could miss its state and still reach its end. Package runformat describes the members.
 var dumpedFeatures = map[string]map[string]string{
 	runsCollection: {
 		"holds":      `{"ticket": {"limit": "tenants", "key": "acme"}, "tickets": [{"state": "admitted"}]}`,

@@ -97,6 +97,7 @@ func serverVersion(t *testing.T, client *mongo.Client) string {
 
 func (r *shardedRun) isTimeUp(t *testing.T) bool { return time.Since(r.began) >= faultDuration(t) }
 
+// addFaults adds to the published number of faults. Each chunk move, kill, step-down and newly sharded collection counts as one.
 func (r *shardedRun) addFaults(n int64) {
 	r.workloads.addFaults(n)
 	r.history.record.Injected += n

@@ -20,8 +20,8 @@ var (
 	unsafeInQuotesPattern = regexp.MustCompile(`\\([\\']|$)|` + "`")
 )
 
-// Quote returns text quoted so that bash, zsh, fish and dash all read it as one word. If text contains NUL or ends in a newline, the
-// program that receives the word must pass it to Restore.
+// Quote returns text quoted so that bash, zsh, fish (from 3.4) and dash all read it as one word. If text contains NUL or ends in a
+// newline, the program that receives the word must pass it to Restore.
 func Quote(text string) string {
 	switch {
 	case shellSafePattern.MatchString(text) && !expandedPattern.MatchString(text):

@@ -12,7 +12,7 @@ import (
 	"github.com/execstore/mongostore/internal/storage/runformat"
 )
 
-// These tests pin docs/storage-format.md. A new member may be added; no other may change.
+// These tests pin the stored form of a limit. A new member may be added; no other may change.
 
 func TestSnapshotBytesDoNotChange(t *testing.T) {
 	l := &limitState{Header: mongostore.Header{ID: "l", Version: 1}}

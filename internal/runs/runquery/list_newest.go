@@ -23,6 +23,8 @@ const startedAtPath = "run.started_at"
 // newestFirstReader returns a reader of runs in descending order of start time. It uses the index of labels if few runs have one of f's
 // labels, if f.StartsFromLabels is set, or if f has labels but no workflow or status. Otherwise it uses the index of workflows and
 // statuses. Both indexes sort runs alike, so a cursor stays valid if the next page uses the other one.
+//
+// If f has neither a workflow nor labels, the cost of a page grows with the number of workflows and fixed schedules.
 func (q *Queue) newestFirstReader(ctx context.Context, f Filter, maxExamined int) (candidateReader, error) {
 	if len(f.Labels) == 1 && f.StartsFromLabels { // skip findRareLabel, because this is the only label that it could return
 		onlyLabel := rawbson.Op("labels", document.EncodeLabels(f.Labels)[0])

@@ -35,7 +35,8 @@ func Time(s float64) time.Time {
 }
 
 // Storable times lie strictly between the start of year 1 and the end of year 9999. The zero time means
-// "none", and the last instants of 9999 would round up to the year 10000.
+// "none", and the last instants of 9999 would round up to the year 10000. Other times are refused, because workers would never find
+// work that is due then.
 const (
 	minUnixSeconds = -62135596800
 	maxUnixSeconds = 253402300800

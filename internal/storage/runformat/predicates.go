@@ -39,7 +39,8 @@ func (s *State) IsQueuedInDoubt() bool {
 	return own.MayHaveBegun && own.IsWaiting()
 }
 
-// WasNeverAdmitted reports whether the run is queued, and its function has never been called. Cancel ends such a run at once.
+// WasNeverAdmitted reports whether the run is queued, and its function has never been called. Cancel ends such a run at once. A run that
+// Resume has reopened still waits for its slot, because it may have effects to undo.
 func (s *State) WasNeverAdmitted(status, activePath string) bool {
 	return s.IsQueued(status, activePath) && !s.IsQueuedInDoubt() && !s.WasResumed()
 }
