@@ -181,8 +181,7 @@ func (o *unknownOutcomeCommit) findByContentsHash(digest [32]byte) *unknownOutco
 // An execution has at most 64 labels. A key has 1 to 256 bytes and a value up to 1,024, in UTF-8 without NUL. Otherwise
 // Commit returns ErrInvalid.
 //
-// See docs/store/commits.md#labels, and docs/store/snapshots.md#labels for the labels that a commit keeps during a rolling
-// deploy.
+// See docs/store/commits.md#labels, and docs/store/snapshots.md#labels for rolling deploys.
 type Labeled interface {
 	Execution
 	// ExecutionLabels returns the execution's labels by key.

@@ -20,7 +20,7 @@ const maxRepairRounds = 12
 // write, and may be repeated after any error.
 //
 // Malformed entries become dead letters, and the snapshot is never changed. If damaged IDs of processed events are
-// removed, the execution no longer recognizes repeats of those events. See docs/store/commits.md#damaged-documents.
+// removed, the execution no longer recognizes repeats of those events. See docs/runbook.md#a-document-is-damaged.
 //
 // Returns ErrDamaged, along with the fields that it has repaired, if the snapshot is unreadable. You can then Delete
 // the execution, or replace its snapshot with a Commit, at the version that Inspect reports.

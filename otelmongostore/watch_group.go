@@ -34,6 +34,8 @@ var watchGroups struct {
 	all []weak.Pointer[watchGroup]
 }
 
+// groupOf returns the group of a meter. A Watch function that is called before the global MeterProvider is set gets another meter than
+// later calls do, so the timeouts of their two groups can add up.
 func groupOf(meter metric.Meter) *watchGroup {
 	watchGroups.Lock()
 	defer watchGroups.Unlock()

@@ -29,6 +29,8 @@ import (
 //   - A claim reads the queue after leasing a delivery. It releases the delivery if an earlier one is
 //     unfinished or another one has an unexpired lease. A delivery that becomes pending too early is
 //     therefore harmless.
+//   - A publisher can store a delivery as waiting just as a worker finishes the one before it. So each of them reads
+//     the queue again after its own write, and at least one sees both writes.
 //   - A delivery that is wrongly left waiting stalls its queue until the periodic repair (repair.go).
 //
 // tests/ordermodel has a model of these rules, and of those for a router. Change it together with them.

@@ -24,7 +24,8 @@ const (
 )
 
 // ticketChooser assigns the free slots of a limit to waiting tickets: by priority, then round robin over keys, then oldest first. Its
-// choices take effect only when the pass commits the limit.
+// choices take effect only when the pass commits the limit. Choosing gets slower with the number of keys that have used up their quota and
+// have waiting tickets.
 type ticketChooser struct {
 	runStore               admin.FlowSupport
 	limit                  *limitState

@@ -18,7 +18,9 @@
 //   - A large limit is split: it keeps most holders and starts in records, which are further documents. See split.go.
 //
 // Two passes cannot assign the same slot, because only one of their commits of the limit succeeds. The quotas therefore hold even if
-// a nudge is lost, and need no lease.
+// a nudge is lost, and need no lease. A Server also polls for limits with waiting tickets, so a crash cannot leave a needed slot taken.
+//
+// Admitted work is not spread evenly over processes. One engine takes it until all its workers are busy.
 //
 // The limits have a store and a relay of their own, so a pass never waits for the workers that execute runs.
 //

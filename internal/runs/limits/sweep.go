@@ -18,6 +18,9 @@ import (
 
 // A sweep checks the next few records of a split limit, to find expired starts and released holders whose nudge was lost. It happens at
 // most once per sweepInterval and covers a fixed number of records, so that the cost of a pass does not depend on the size of the limit.
+//
+// A split limit can therefore free a slot late: after a crash or an outage, or if the slot belongs to a step of a paused or dead-lettered
+// run.
 const (
 	sweepInterval   = 4 * time.Second // less than defaultPollEvery, so that each poll for waiting tickets sweeps
 	holdersPerSweep = 200

@@ -94,7 +94,7 @@ func (q *Queue) readTally(ctx context.Context, now time.Time) (t finishedRunsTal
 // run has finished. If another process updates the counts at the same time, UpdateTally leaves the work to that process.
 //
 // UpdateTally counts the runs in the database. If each engine instead counted in memory the runs that it finishes, a crash could lose runs
-// or count them twice.
+// or count them twice. In return, it misses a run that is deleted, resumed or rerun before it has been counted.
 func (q *Queue) UpdateTally(ctx context.Context) error {
 	now := q.store.Now()
 	end := document.Seconds(now.Add(-minAgeToTally))
