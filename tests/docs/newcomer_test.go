@@ -69,7 +69,9 @@ func checkProgram(t *testing.T, server *mongotest.Server, sources []string, want
 func pageOn(t *testing.T, page string, server *mongotest.Server) (text, database string) {
 	t.Helper()
 	_, database = server.Database(t)
-	return strings.NewReplacer(`"shop"`, `"`+database+`"`, "mongodb://localhost:27017", server.URI()).Replace(read(t, page)), database
+	quoted := `"` + database + `"`
+	replacer := strings.NewReplacer(`"shop"`, quoted, `"store_example"`, quoted, "mongodb://localhost:27017", server.URI())
+	return replacer.Replace(read(t, page)), database
 }
 
 // buildProgram saves Go blocks in a new module, and builds them as the file "program" there.
