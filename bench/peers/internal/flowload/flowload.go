@@ -14,6 +14,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
 
 	"github.com/execstore/mongostore"
 	"github.com/execstore/mongostore/bench/internal/harness"
@@ -114,13 +115,18 @@ func expectResult(ctx context.Context, handle *flow.Handle[int], want int) error
 
 var succeeded = bson.M{"status": "DONE"}
 
+// durableRuns shows a run as DONE only once that is durable, as PostgreSQL and Describe do.
+func (w *workflows) durableRuns() *mongo.Collection {
+	return w.db.Collection("flow_executions", options.Collection().SetReadConcern(readconcern.Majority()))
+}
+
 func (w *workflows) CountSucceeded(ctx context.Context) (int64, error) {
-	return w.db.Collection("flow_executions").CountDocuments(ctx, succeeded)
+	return w.durableRuns().CountDocuments(ctx, succeeded)
 }
 
 // CountStored calls Describe, because revisions store checkpoints in different places.
 func (w *workflows) CountStored(ctx context.Context) (runs, checkpoints int64, err error) {
-	cursor, err := w.db.Collection("flow_executions").Find(ctx, succeeded, options.Find().SetProjection(bson.M{"_id": 1}))
+	cursor, err := w.durableRuns().Find(ctx, succeeded, options.Find().SetProjection(bson.M{"_id": 1}))
 	if err != nil {
 		return 0, 0, err
 	}
