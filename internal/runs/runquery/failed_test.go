@@ -107,6 +107,16 @@ func TestCostOfFailuresDoesNotGrowWithHistory(t *testing.T) {
 	f.requireCost(501)
 }
 
+func TestCheckOfIndexesExaminesNoFailedRuns(t *testing.T) {
+	f := newFixture(t)
+	f.insertEnded("old", 50, 48*time.Hour, failedOrder("timeout %d"))
+	f.sent.Reset()
+	lacks, err := f.LacksIndexes(t.Context())
+	require.NoError(t, err)
+	require.False(t, lacks)
+	f.requireCost(0)
+}
+
 func TestOnlyMostlyFailingWorkflowHasASurge(t *testing.T) {
 	f := newFixture(t)
 	mongotest.SkipIfShort(t, "sends many commands")

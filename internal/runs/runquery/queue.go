@@ -54,6 +54,9 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	for _, index := range indexes.RunLists {
 		filter := rawbson.Op(index.Keys[0].Key, "")
+		if partial := index.PartialFilter(); partial != nil { // without it, the server may scan the whole index
+			filter = rawbson.Op("$and", bson.A{filter, partial})
+		}
 		switch _, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
 		case errors.Is(err, errIndexMissing):
 			return true, nil
