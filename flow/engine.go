@@ -174,7 +174,8 @@ func New(store *mongostore.Store, opts Options) (*Engine, error) {
 		Workers: opts.Workers, Batch: opts.Workers, GiveUpAfter: -1, HandlerTimeout: -1,
 		LeaseFor: opts.LeaseFor, PollEvery: opts.PollEvery, StopTimeout: opts.StopTimeout, StuckAfter: opts.StuckAfter,
 	})
-	if bad, ok := errors.AsType[*mongostore.ValidationError](err); ok {
+	bad, isInvalid := errors.AsType[*mongostore.ValidationError](err)
+	if isInvalid {
 		return nil, invalid("Options."+strings.TrimSuffix(strings.TrimPrefix(bad.Field, "RelayConfig."), " and Batch"), bad.Reason)
 	}
 	if err == nil {

@@ -51,7 +51,8 @@ func (s *Store) Complete(ctx context.Context, ds ...*Delivery) error {
 	var lost []string
 	for chunk := range slices.Chunk(requests, maxDeliveriesPerCommand) {
 		err := s.finishDeliveries(ctx, chunk)
-		if lostErr, ok := errors.AsType[*mongostore.LeaseLostError](err); ok {
+		lostErr, isLost := errors.AsType[*mongostore.LeaseLostError](err)
+		if isLost {
 			lost = append(lost, lostErr.IDs...)
 		} else if err != nil {
 			return wrapErr("complete", err)

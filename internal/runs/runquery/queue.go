@@ -54,7 +54,8 @@ func (q *Queue) IsEmpty(ctx context.Context) bool {
 func (q *Queue) LacksIndexes(ctx context.Context) (bool, error) {
 	for _, index := range indexes.RunLists {
 		filter := rawbson.Op(index.Keys[0].Key, "")
-		if partial := index.PartialFilter(); partial != nil { // without it, the server may scan the whole index
+		partial := index.PartialFilter()
+		if partial != nil { // without this condition, the server may scan the whole index
 			filter = rawbson.Op("$and", bson.A{filter, partial})
 		}
 		switch _, err := q.findRuns(ctx, document.Query{Filter: filter, Fields: document.OnlyID, Hint: index.Keys, Limit: 1}); {
