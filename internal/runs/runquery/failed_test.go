@@ -107,9 +107,11 @@ func TestCostOfFailuresDoesNotGrowWithHistory(t *testing.T) {
 	f.requireCost(501)
 }
 
-func TestCheckOfIndexesExaminesNoFailedRuns(t *testing.T) {
+func TestCheckOfIndexesExaminesNoRuns(t *testing.T) {
 	f := newFixture(t)
-	f.insertEnded("old", 50, 48*time.Hour, failedOrder("timeout %d"))
+	run := failedOrder("timeout %d")
+	run.labels = map[string]string{"tenant": "acme", "region": "eu"} // two labels make their index multikey
+	f.insertEnded("old", 50, 48*time.Hour, run)
 	f.sent.Reset()
 	lacks, err := f.LacksIndexes(t.Context())
 	require.NoError(t, err)
