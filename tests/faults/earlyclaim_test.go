@@ -190,7 +190,8 @@ func (a *earlyClaimApp) awaitClaimsWithoutCalls(t *testing.T, db *mongo.Database
 // announceIfUnclaimed repeats the notification of an execution's first commit. The product's own notification can overtake the commit,
 // and a relay then finds the commit only once it is durable.
 func announceIfUnclaimed(ctx context.Context, db *mongo.Database, prefix, id string) error {
-	doc, err := db.Collection(prefix+"executions").FindOne(ctx, bson.M{"_id": id, "lease": nil}).Raw()
+	unclaimed := bson.M{"_id": id, "lease": nil, "due_at": bson.M{"$ne": nil}} // finished work has no lease either
+	doc, err := db.Collection(prefix+"executions").FindOne(ctx, unclaimed).Raw()
 	if errors.Is(err, mongo.ErrNoDocuments) {
 		return nil
 	}
