@@ -19,13 +19,13 @@ var limitsCounts = []flowCount{
 	{"exceeded_quotas", "exceeded quotas"},
 	{"unfinished", "unfinished runs"},
 	{"leaked_slots", "slots that were never freed"},
-	{"outlived_leases", "of these"},
-	{"repeated_attempts", "of these"},
+	{"outlived_leases", "attempts"},
+	{"repeated_attempts", "attempts"},
 }
 
 const limitsSentences = "On a %s, the test executed %s under %s, %s and %s. It found %s, %s and %s.\n\n" +
-	"The test allows two documented exceptions. A step that continues after its worker has lost the lease on the run may exceed a " +
-	"concurrency limit; the test saw %s. A step that is repeated after an interruption may exceed a rate limit; the test saw %s."
+	"A limit has two documented exceptions. The test did not count %s against a concurrency limit after their workers had lost the lease " +
+	"on the run. Nor did it count %s against a rate limit, because they repeated an interrupted step."
 
 func (r *report) addLimits(topology string, line []byte) error {
 	var rec flowRecord

@@ -13,9 +13,9 @@ const limitsRecords = `{"limits":"replica set of three","failed":false,"runs":10
 func TestLimitsResultsHaveParagraphsPerTopology(t *testing.T) {
 	t.Parallel()
 	passed := "On a replica set of three, the test executed 10,000 runs under 21 worker kills, 3 server kills and 900 lost replies. " +
-		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. The test allows two documented exceptions. " +
-		"A step that continues after its worker has lost the lease on the run may exceed a concurrency limit; the test saw 12 of these. " +
-		"A step that is repeated after an interruption may exceed a rate limit; the test saw 7 of these."
+		"It found 0 exceeded quotas, 0 unfinished runs and 0 slots that were never freed. A limit has two documented exceptions. " +
+		"The test did not count 12 attempts against a concurrency limit after their workers had lost the lease on the run. " +
+		"Nor did it count 7 attempts against a rate limit, because they repeated an interrupted step."
 	generate := newPage(t)
 	require.Contains(t, strings.Join(strings.Fields(generate(limitsRecords)), " "), "<!-- limits:begin --> "+passed+" <!-- limits:end -->")
 
