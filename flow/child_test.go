@@ -839,7 +839,9 @@ func failParentWhileItsChildWaits(f *fixture) *flow.Engine {
 	f.drain(old)
 
 	checkpoints := f.client.Database(f.db).Collection("flow_checkpoints")
-	childStart, err := checkpoints.FindOneAndDelete(f.ctx(), bson.M{"_id.name": "start c"}).Raw()
+	childStart, err := checkpoints.FindOne(f.ctx(), bson.M{"_id.name": "start c"}).Raw()
+	require.NoError(f.t, err)
+	_, err = checkpoints.DeleteOne(f.ctx(), bson.M{"_id": childStart.Lookup("_id")}) // a router needs the whole shard key
 	require.NoError(f.t, err)
 	patchSnapshot(f, old, "r", func(run map[string]any) { delete(run, "calls") })
 	flaky := failTimes(1)

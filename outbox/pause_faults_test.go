@@ -13,7 +13,10 @@ import (
 	"github.com/execstore/mongostore/outbox"
 )
 
-const codeHostUnreachable = 6
+const (
+	codeHostUnreachable = 6
+	codeUnauthorized    = 13
+)
 
 func TestPauseFaults(t *testing.T) { runLarge(t, pauseFaultTests) }
 
@@ -68,18 +71,12 @@ var pauseFaultTests = tests{
 	"AClaimThatCannotReadThePausesFails_AndUsesNoAttempt": func(t *testing.T, b *bundle) {
 		b.append(t, msg("e", "k"))
 		s, proxy := b.proxiedStoreNoRetries(t)
-		s.SetWallClock(b.clock.Now)
-		proxy.OnRequest(rejectRecordReads(codeHostUnreachable, 1000))
-		claim := func() ([]*outbox.Delivery, error) {
-			return s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
-		}
+		code := codeHostUnreachable
 		if mongotest.WantsSharded() {
-			ds, err := claim()
-			require.NoError(t, err)
-			require.NoError(t, s.Release(t.Context(), ds[0]))
-			b.clock.Advance(time.Minute)
+			code = codeUnauthorized // behind a router, an outage does not stop claims
 		}
-		_, err := claim()
+		proxy.OnRequest(rejectRecordReads(code, 1000))
+		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
 		require.ErrorContains(t, err, "read the paused handlers")
 		require.Equal(t, 1, b.claimOne(t).Attempt)
 	},
