@@ -3,7 +3,7 @@ module github.com/execstore/mongostore/otelmongostore
 go 1.27.5
 
 require (
-	github.com/execstore/mongostore v0.0.0-20270110073917-ae3ca0bd59f0
+	github.com/execstore/mongostore v0.0.0-20270110110214-9f5a6c3597f0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.mongodb.org/mongo-driver/v2 v2.11.0
