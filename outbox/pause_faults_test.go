@@ -9,14 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/execstore/mongostore"
+	"github.com/execstore/mongostore/internal/base/mongox"
 	"github.com/execstore/mongostore/internal/testenv/mongotest"
 	"github.com/execstore/mongostore/outbox"
 )
 
-const (
-	codeHostUnreachable = 6
-	codeUnauthorized    = 13
-)
+const codeHostUnreachable = 6
 
 func TestPauseFaults(t *testing.T) { runLarge(t, pauseFaultTests) }
 
@@ -73,7 +71,7 @@ var pauseFaultTests = tests{
 		s, proxy := b.proxiedStoreNoRetries(t)
 		code := codeHostUnreachable
 		if mongotest.WantsSharded() {
-			code = codeUnauthorized // behind a router, an outage does not stop claims
+			code = mongox.CodeUnauthorized // behind a router, an outage does not stop claims
 		}
 		proxy.OnRequest(rejectRecordReads(code, 1000))
 		_, err := s.Claim(t.Context(), outbox.ClaimOptions{Handlers: []string{"h"}})
