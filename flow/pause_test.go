@@ -76,7 +76,7 @@ func TestPauseWorkflow_HoldsItsRunsInEveryProcess(t *testing.T) {
 		f.resumeWorkflow(operator, "ship")
 		f.drain(worker.Engine)
 
-		assert.Equal(t, []string{"mail-1", "ship-1", "ship-2"}, steps.all())
+		assert.ElementsMatch(t, []string{"mail-1", "ship-1", "ship-2"}, steps.all()) // both are due at the same time
 		assert.Empty(t, f.pauses(web.Engine))
 		assert.Equal(t, 1, f.describe(operator, "ship-1").Checkpoints[0].Attempts)
 	})
